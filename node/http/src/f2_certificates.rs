@@ -18,7 +18,7 @@ use crate::{
     enrolment::Declined,
     limits::Limits,
     port::BoxFuture,
-    server::{Origin, Role, layers},
+    server::{Origin, Role, layers, policy::PolicyTable},
 };
 
 /// A request has one short member.
@@ -58,7 +58,12 @@ pub fn router(issuer: Arc<dyn Issuer>, limits: &Limits) -> Router {
         body_bytes_max: BODY_BYTES_MAX,
         ..limits.clone()
     };
-    layers::around(router, Role::F2Certificates, &limits)
+    layers::around(
+        router,
+        PolicyTable::default(),
+        Role::F2Certificates,
+        &limits,
+    )
 }
 
 async fn issue(

@@ -25,6 +25,7 @@ use super::{
     faces::errors::NO_CONFIGURATION,
     input::{DevicePath, Parameters, Segments},
     openapi::problems::{Always, OnDevice},
+    routes::{Route, routes},
 };
 use crate::{
     auth::{Asker, Scope},
@@ -37,6 +38,10 @@ use crate::{
 const ATTEMPTS: usize = 4;
 /// Longest version that is taken down.
 const VERSION_BYTES_MAX: usize = 64;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![get, progress]
+}
 
 /// The desired configuration of a device: its own fields, plus the fields below.
 #[derive(ToSchema)]
@@ -73,9 +78,10 @@ pub(super) struct Having {
 /// Get the desired configuration of a device.
 ///
 /// Returns 304 if the device already has it.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/config",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceConfiguration",
     tag = "devices",
     params(DevicePath, Having),
@@ -145,9 +151,10 @@ pub(super) async fn first(backend: &dyn Backend, id: &DeviceId) -> Members {
 }
 
 /// Get the progress of configuration delivery.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster/configurations",
+    permission = Scoped(Cluster, Read),
     operation_id = "getConfigurationProgress",
     tag = "cluster",
     responses(

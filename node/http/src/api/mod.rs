@@ -22,6 +22,7 @@ use crate::{
     problem::Problem,
     server::{
         Role, layers,
+        policy::PolicyTable,
         quota::{ByteRate, Permit, Pool, Requester, Shares},
     },
 };
@@ -46,7 +47,7 @@ mod health;
 pub(crate) mod history;
 mod input;
 mod lists;
-pub(crate) mod openapi;
+mod openapi;
 mod profiles;
 mod provisioning;
 mod rollouts;
@@ -62,7 +63,7 @@ pub(crate) use faces::errors::Dialect;
 pub(crate) use input::Segments;
 pub(crate) use provisioning::assign::{assign, check_assignment};
 pub use provisioning::claim::{Declined, claim};
-use routes::{Route, routes};
+use routes::Route;
 
 pub use health::disk_full::waiting_router;
 pub use health::monitoring::monitoring_router;
@@ -130,12 +131,13 @@ pub fn router(
         limits: Arc::new(limits.clone()),
         stop,
     };
-    let router = routes::router(table());
+    let mut policies = PolicyTable::default();
+    let router = routes::router(table(), &mut policies);
     let role = guard.role();
     let with_tls = match role {
         Role::SecureApi => guard
             .recognising(
-                provisioning::est::routes(),
+                routes::router(provisioning::est::routes(), &mut policies),
                 Arc::clone(&audit),
                 Arc::clone(&backend),
             )
@@ -147,13 +149,13 @@ pub fn router(
     };
     let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
-        .before(router.merge(faces::undescribed()), audit, backend)
+        .before(router, audit, backend)
         .route("/api/openapi.json", get(openapi::get))
         .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
-    let router = layers::around(router, role, limits);
+    let router = layers::around(router, policies, role, limits);
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // Before the routes are looked at.
     Router::new()
@@ -200,138 +202,70 @@ fn device_called_like_a_route(request: &Request) -> Option<&'static str> {
     (!is_route).then_some(device)
 }
 
-/// Lists every route that the OpenAPI document describes.
-fn table() -> Vec<Route> {
-    let groups = [
-        routes![
-            devices::list::list,
-            devices::counts::count,
-            devices::counts::counts
-        ],
-        of_sites(),
-        routes![
-            devices::get,
-            devices::put,
-            devices::patch,
-            devices::delete,
-            shadows::list,
-            shadows::get,
-            shadows::put,
-            shadows::patch,
-            shadows::delete
-        ],
-        diagnostics::routes(),
-        routes![
-            clients::list,
-            clients::get,
-            clients::subscriptions,
-            clients::kick
-        ],
-        of_new_and_broken_devices(),
-        of_the_fleet(),
-        catalog::routes(),
-        cameras::routes(),
-        controllers::routes(),
-        sinks::routes(),
-        streams::routes(),
-        profiles::routes(),
-        rollouts::routes(),
-        rollouts::executions::routes(),
+/// Lists the routes of all features.
+pub(crate) fn table() -> Vec<Route> {
+    let features = [
         alerts::routes(),
-        routes![alerts::preview::preview, catalog::built_in_policies::list],
-        history::routes(),
+        audit::routes(),
+        cameras::routes(),
+        catalog::routes(),
+        certificates::routes(),
+        clients::routes(),
+        cluster::routes(),
+        configurations::routes(),
+        controllers::routes(),
+        devices::routes(),
+        diagnostics::routes(),
         events::routes(),
         faces::routes(),
-        of_certificates(),
-        of_configurations(),
-        of_the_cluster(),
-        of_people(),
-        routes![health::livez, health::readyz, health::metrics],
-    ];
-    groups.into_iter().flatten().collect()
-}
-
-fn of_certificates() -> Vec<Route> {
-    routes![
-        certificates::list,
-        certificates::register,
-        certificates::expiry,
-        certificates::get,
-        certificates::delete,
-        certificates::revoke,
-        certificates::deactivate,
-        certificates::activate,
-        certificates::policies::attach,
-        certificates::policies::detach,
-        certificates::crl::get,
-        certificates::device::list,
-        certificates::device::revoke,
-        certificates::device::readmit
-    ]
-}
-
-fn of_the_fleet() -> Vec<Route> {
-    routes![feed::stream, feed::digest::stream, fleet::get]
-}
-
-fn of_sites() -> Vec<Route> {
-    let groups = [
+        feed::routes(),
+        fleet::routes(),
+        health::routes(),
+        history::routes(),
         lists::routes(),
+        profiles::routes(),
+        provisioning::routes(),
+        rollouts::routes(),
+        shadows::routes(),
+        sinks::routes(),
         sites::routes(),
-        routes![sites::zones::list, devices::map::get],
+        streams::routes(),
+        users::routes(),
     ];
-    groups.into_iter().flatten().collect()
+    features.into_iter().flatten().collect()
 }
 
-fn of_configurations() -> Vec<Route> {
-    routes![configurations::get, configurations::progress]
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::policy::prelude::*;
 
-fn of_new_and_broken_devices() -> Vec<Route> {
-    routes![
-        provisioning::register::register,
-        provisioning::issue::issue,
-        provisioning::csv_preview::preview,
-        provisioning::log::list,
-        provisioning::dry_run::attempt,
-        devices::heartbeat::send,
-        devices::quarantine::list,
-        devices::quarantine::release
-    ]
-}
+    #[test]
+    fn undeclared_routes_have_no_policy() {
+        let mut policies = PolicyTable::default();
+        drop(routes::router(table(), &mut policies));
+        assert!(policies.get(&Method::GET, "/api/v1/secrets").is_none());
+        assert!(
+            policies
+                .get(&Method::POST, "/api/v1/devices/{id}")
+                .is_none()
+        );
+        assert!(
+            policies
+                .get(&Method::HEAD, "/api/v1/devices/{id}")
+                .is_some()
+        );
+        let roles = policies.get(&Method::PUT, "/api/v1/roles/{name}").unwrap();
+        assert_eq!(roles.permission, Scoped(Catalog(Kind::Role), Write));
+        assert_eq!(roles.audit, Some(("role", "change").into()));
+        assert!(!roles.open_to_network);
+    }
 
-fn of_people() -> Vec<Route> {
-    routes![
-        users::login::login,
-        users::login_link::methods,
-        users::login_link::login,
-        users::oidc::authorize,
-        users::oidc::callback,
-        users::login::logout,
-        users::login::me,
-        users::login::change_password,
-        users::sessions::list,
-        users::sessions::end,
-        users::sessions::list_all,
-        users::sessions::end_any,
-        audit::list
-    ]
-}
-
-fn of_the_cluster() -> Vec<Route> {
-    routes![
-        cluster::get,
-        cluster::nodes,
-        cluster::usage::get,
-        cluster::drain,
-        cluster::undrain,
-        cluster::remove,
-        cluster::shards,
-        cluster::transfer,
-        cluster::create_token,
-        cluster::rotate_gossip_key,
-        cluster::set_replace_after,
-        cluster::backup,
-        cluster::backup_with_keys
-    ]
+    #[test]
+    fn no_route_is_added_to_those_open_to_the_network() {
+        let open = table()
+            .into_iter()
+            .filter(|route| route.policy.open_to_network);
+        assert_eq!(open.count(), 26);
+    }
 }

@@ -1,4 +1,4 @@
-//! The route table. A handler's `#[utoipa::path]` attribute gives its method, path and OpenAPI operation.
+//! The route table. A handler's [`route`](umbel_macros::route) attribute gives its method, path, policy and OpenAPI operation.
 //!
 //! Building the router evaluates no OpenAPI schema, so that a node starts quickly. See [`super::openapi`].
 
@@ -8,6 +8,7 @@ use axum::{
     Router,
     extract::{FromRequestParts as _, Request, State},
     handler::Handler,
+    http::Method,
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -22,7 +23,10 @@ use utoipa::{
 };
 
 use super::{Context, input::Parameters};
-use crate::problem::Problem;
+use crate::{
+    problem::Problem,
+    server::policy::{PolicyTable, RoutePolicy},
+};
 
 /// Identity providers add query parameters of their own.
 const OIDC_CALLBACK: &str = "/api/v1/login/oidc/callback";
@@ -39,7 +43,7 @@ macro_rules! routes {
     };
     (@route [$($module:ident)*] $handler:ident) => {
         paste::paste! {
-            $crate::api::routes::Route::new::<$($module::)* [<__path_ $handler>], _>($($module::)* $handler)
+            $($module::)* [<$handler _route>]()
         }
     };
     (@route [$($module:ident)*] $next:ident $($rest:ident)+) => {
@@ -49,33 +53,62 @@ macro_rules! routes {
 pub(super) use routes;
 
 /// One handler with its description. The handler's type is erased, so axum's routing is compiled once for all routes.
-pub(super) struct Route {
-    pub(super) path: String,
-    pub(super) methods: Vec<HttpMethod>,
-    pub(super) operation: fn() -> Operation,
-    pub(super) tags: Vec<&'static str>,
-    pub(super) schemas: fn(&mut Schemas),
+pub(crate) struct Route {
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) policy: RoutePolicy,
+    pub(super) description: Option<Description>,
     /// The resource kind of a catalog route. The handler receives it as a request extension.
     pub(super) kind: Option<Kind>,
     call: Box<Call>,
     query_names: OnceLock<Vec<String>>,
 }
 
+/// A route's part of the OpenAPI document.
+pub(super) struct Description {
+    pub(super) operation: fn() -> Operation,
+    pub(super) tags: fn() -> Vec<&'static str>,
+    pub(super) schemas: fn(&mut Schemas),
+}
+
 impl Route {
     /// `D` is the type that `#[utoipa::path]` generates for `handler`.
     pub(super) fn new<D: utoipa::Path + SchemaReferences + Tags<'static>, T>(
         handler: impl Handler<T, Context, Future = BoxFuture<'static, Response>>,
+        policy: RoutePolicy,
+    ) -> Self {
+        let mut route = Self::undocumented(method(&D::methods()), &D::path(), handler, policy);
+        route.description = Some(Description {
+            operation: D::operation,
+            tags: D::tags,
+            schemas: D::schemas,
+        });
+        route
+    }
+
+    /// Declares a route that the OpenAPI document omits.
+    pub(super) fn undocumented<T>(
+        method: Method,
+        path: &str,
+        handler: impl Handler<T, Context, Future = BoxFuture<'static, Response>>,
+        policy: RoutePolicy,
     ) -> Self {
         Self {
-            path: D::path(),
-            methods: D::methods(),
-            operation: D::operation,
-            tags: D::tags(),
-            schemas: D::schemas,
+            method,
+            path: path.to_owned(),
+            policy,
+            description: None,
             kind: None,
             call: Box::new(move |request, context| handler.clone().call(request, context)),
             query_names: OnceLock::new(),
         }
+    }
+
+    /// Specializes a catalog route for one resource kind.
+    pub(super) fn for_kind(mut self, kind: Kind) -> Self {
+        self.path = self.path.replace("Anys", kind.plural());
+        self.kind = Some(kind);
+        self
     }
 
     async fn serve(&self, request: Request, context: Context) -> Result<Response, Problem> {
@@ -93,8 +126,9 @@ impl Route {
 
     fn query_names(&self) -> Vec<&str> {
         let names = self.query_names.get_or_init(|| {
-            let parameters = (self.operation)().parameters.into_iter().flatten();
-            parameters
+            self.description
+                .iter()
+                .flat_map(|description| (description.operation)().parameters.unwrap_or_default())
                 .filter(|parameter| parameter.parameter_in == ParameterIn::Query)
                 .map(|parameter| parameter.name)
                 .collect()
@@ -103,32 +137,27 @@ impl Route {
     }
 }
 
-/// Builds the axum router of `routes`.
-pub(super) fn router(routes: Vec<Route>) -> Router<Context> {
+/// Builds the axum router of `routes`, and adds their policies to `policies`.
+pub(super) fn router(routes: Vec<Route>, policies: &mut PolicyTable) -> Router<Context> {
     routes.into_iter().fold(Router::new(), |router, route| {
         let path = route.path.clone();
-        let methods = route.methods.iter().map(method_filter);
-        let methods = methods.reduce(MethodFilter::or);
+        policies.insert(Some(route.method.clone()), &path, route.policy);
+        let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
         let route = Arc::new(route);
         let handler = async move |State(context), request| {
             route.serve(request, context).await.into_response()
         };
-        router.route(
-            &path,
-            on(methods.expect("utoipa requires a method"), handler),
-        )
+        router.route(&path, on(method, handler))
     })
 }
 
-const fn method_filter(method: &HttpMethod) -> MethodFilter {
-    match method {
-        HttpMethod::Get => MethodFilter::GET,
-        HttpMethod::Post => MethodFilter::POST,
-        HttpMethod::Put => MethodFilter::PUT,
-        HttpMethod::Delete => MethodFilter::DELETE,
-        HttpMethod::Options => MethodFilter::OPTIONS,
-        HttpMethod::Head => MethodFilter::HEAD,
-        HttpMethod::Patch => MethodFilter::PATCH,
-        HttpMethod::Trace => MethodFilter::TRACE,
+fn method(declared: &[HttpMethod]) -> Method {
+    match declared {
+        [HttpMethod::Get] => Method::GET,
+        [HttpMethod::Post] => Method::POST,
+        [HttpMethod::Put] => Method::PUT,
+        [HttpMethod::Patch] => Method::PATCH,
+        [HttpMethod::Delete] => Method::DELETE,
+        _ => unreachable!("a route declares exactly one of these methods"),
     }
 }

@@ -7,14 +7,17 @@ use axum::{
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
 
-use super::{About, Change, provisioning};
-use crate::{aws::ACTS, enrolment::Door};
+use super::{About, Change};
+use crate::{
+    enrolment::Door,
+    server::policy::{AuditRule, RoutePolicy},
+};
 
 /// Something that somebody wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Act {
     verb: &'static str,
-    kind: String,
+    kind: &'static str,
     name: Option<String>,
     device: Option<String>,
     /// Nothing is to be changed.
@@ -23,210 +26,57 @@ pub(super) struct Act {
     pub(super) door: Option<Door>,
 }
 
-/// Routes that say in words of their own what they do: method and route, kind, verb.
-const SPECIAL: &[(&str, &str, &str)] = &[
-    (
-        "POST /api/v1/certificates/{id}/revoke",
-        "certificate",
-        "revoke",
-    ),
-    (
-        "POST /api/v1/certificates/{id}/deactivate",
-        "certificate",
-        "deactivate",
-    ),
-    (
-        "POST /api/v1/certificates/{id}/activate",
-        "certificate",
-        "activate",
-    ),
-    (
-        "PUT /api/v1/certificates/{id}/policies/{policy}",
-        "attachment",
-        "create",
-    ),
-    (
-        "DELETE /api/v1/certificates/{id}/policies/{policy}",
-        "attachment",
-        "delete",
-    ),
-    (
-        "POST /api/v1/devices/{id}/certificates/revoke",
-        "device",
-        "revoke",
-    ),
-    (
-        "POST /api/v1/devices/{id}/certificates/readmit",
-        "device",
-        "readmit",
-    ),
-    (
-        "POST /api/v1/sinks/{name}/dead-letters/retry",
-        "sink",
-        "retry",
-    ),
-    ("DELETE /api/v1/sinks/{name}/dead-letters", "sink", "purge"),
-    ("POST /api/v1/rollouts/{name}/start", "rollout", "start"),
-    ("POST /api/v1/rollouts/{name}/pause", "rollout", "pause"),
-    ("POST /api/v1/rollouts/{name}/resume", "rollout", "resume"),
-    ("POST /api/v1/rollouts/{name}/advance", "rollout", "advance"),
-    ("POST /api/v1/rollouts/{name}/abort", "rollout", "abort"),
-    (
-        "POST /api/v1/rollouts/{name}/rollback",
-        "rollout",
-        "rollback",
-    ),
-    (
-        "POST /api/v1/alerts/{alert}/acknowledge",
-        "alert",
-        "acknowledge",
-    ),
-    ("POST /api/v1/alerts/{alert}/silence", "alert", "silence"),
-    (
-        "DELETE /api/v1/alerts/{alert}/silence",
-        "alert",
-        "unsilence",
-    ),
-    ("POST /api/v1/sinks/{name}/test", "sink", "test"),
-    ("POST /api/v1/alert-rule-preview", "alert-rule", "test"),
-    ("POST /api/v1/channels/{name}/test", "channel", "test"),
-    ("POST /api/v1/devices/{id}/commands", "execution", "create"),
-    (
-        "POST /api/v1/devices/{id}/commands/{execution}/cancel",
-        "execution",
-        "cancel",
-    ),
-    ("POST /api/v1/devices/{id}/trace", "trace", "start"),
-    ("DELETE /api/v1/devices/{id}/trace", "trace", "stop"),
-    ("POST /api/control/mode/{id}/{mode}", "mode", "change"),
-    ("POST /api/control/settings/{id}", "camera", "configure"),
-    ("POST /api/control/reboot/{id}", "camera", "reboot"),
-    ("POST /api/admin/cleanup", "event", "purge"),
-    (
-        "POST /api/v1/controller-metadata",
-        "controller-metadata",
-        "import",
-    ),
-    ("POST /api/v1/messages", "message", "publish"),
-    ("DELETE /api/v1/clients/{id}", "client", "disconnect"),
-    ("DELETE /api/v1/quarantine/{id}", "device", "release"),
-    ("POST /api/v1/cluster/nodes/{node}/drain", "node", "drain"),
-    (
-        "POST /api/v1/cluster/nodes/{node}/undrain",
-        "node",
-        "undrain",
-    ),
-    ("POST /api/v1/cluster/nodes/{node}/remove", "node", "remove"),
-    (
-        "POST /api/v1/cluster/shards/{shard}/transfer",
-        "shard",
-        "transfer",
-    ),
-    (
-        "POST /api/v1/sites/{name}/link/token",
-        "site-token",
-        "create",
-    ),
-    ("POST /api/v1/sites/{name}/link/sync", "site-link", "sync"),
-    ("PATCH /api/v1/sites/{name}/link", "site-link", "change"),
-    ("DELETE /api/v1/sites/{name}/link", "site-link", "delete"),
-    ("POST /api/v1/cluster/tokens", "join-token", "create"),
-    (
-        "POST /api/v1/cluster/gossip-key/rotate",
-        "gossip-key",
-        "rotate",
-    ),
-    (
-        "POST /api/v1/cluster/replace-after",
-        "replace-after",
-        "change",
-    ),
-    // Nothing changes, and whoever has a backup has everything.
-    ("GET /api/v1/cluster/backup", "cluster", "backup"),
-    ("POST /api/v1/cluster/backup", "cluster", "backup"),
-    ("POST /api/v1/profiles/{name}/test", "profile", "test"),
-    ("POST /api/v1/streams/{name}/test", "stream", "test"),
-    ("POST /api/v1/templates/{name}/test", "template", "test"),
-    ("POST /api/v1/devices/{id}/heartbeat", "device", "heartbeat"),
-    (
-        "POST /api/v1/sites/{name}/enrollments",
-        "enrollment",
-        "change",
-    ),
-    ("POST /heartbeat", "device", "heartbeat"),
-    ("POST /api/v1/events/media", "attachment", "create"),
-    ("DELETE /api/v1/persons/{person}/events", "person", "purge"),
-    ("POST /api/v1/enrollments/publish", "enrollment", "publish"),
-    ("POST /api/v1/login", "session", "create"),
-    ("POST /api/v1/login/link", "session", "create"),
-    ("GET /api/v1/login/oidc/callback", "session", "create"),
-    ("DELETE /api/v1/user-sessions/{id}", "session", "delete"),
-    ("POST /api/v1/logout", "session", "delete"),
-    ("PUT /api/v1/me/password", "password", "change"),
-];
-
 impl Act {
     /// What a request wants done; `None` if it only looks.
-    pub(super) fn of(request: &Request, path: &str, segments: &RawPathParams) -> Option<Self> {
+    pub(super) fn of(request: &Request, segments: &RawPathParams) -> Option<Self> {
+        let rule = request.extensions().get::<RoutePolicy>()?.audit?;
         let segments: Vec<_> = segments.iter().collect();
         let query = request.uri().query().unwrap_or_default();
-        Self::of_route(request.method(), path, &segments, query)
+        Self::of_route(request.method(), rule, &segments, query)
     }
 
     fn of_route(
         method: &Method,
-        path: &str,
+        rule: AuditRule,
         segments: &[(&str, &str)],
         query: &str,
     ) -> Option<Self> {
-        let route = format!("{method} {path}");
-        if let Some(door) = provisioning::door(&route) {
-            let id = segments
-                .iter()
-                .find(|(name, id)| *name == "id" && DeviceId::parse(id).is_ok());
-            let device = id.map(|(_, id)| (*id).to_owned());
-            return Some(Self {
-                verb: door.verb(),
-                kind: "device".to_owned(),
-                name: device.clone(),
-                device,
-                is_trial: false,
-                door: Some(door),
-            });
-        }
-        let mut known = SPECIAL.iter().chain(ACTS);
-        let special = known.find(|(special, ..)| *special == route);
-        let (kind, verb) = match special {
-            Some((_, kind, verb)) => ((*kind).to_owned(), *verb),
-            None => (kind_of(path), verb_of(method)?),
+        let (kind, verb, door) = match rule {
+            _ if method == Method::HEAD => return None,
+            AuditRule::Action { kind, verb } => (kind, verb, None),
+            AuditRule::ByMethod { kind } => (kind, verb_of(method)?, None),
+            AuditRule::Provisioning(door) => ("device", door.verb(), Some(door)),
         };
         let text = |(_, value): &(&str, &str)| (*value).to_owned();
         // Sessions of people and certificates have ids, too.
-        let is_of_device = !["session", "certificate", "attachment"].contains(&kind.as_str());
+        let is_of_device = !["session", "certificate", "attachment"].contains(&kind);
         let id = segments
             .iter()
             .find(|(name, _)| *name == "id" && is_of_device);
+        let device = id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text);
         // A version is part of its policy or template.
         let named = segments.iter().find(|(name, _)| *name == "name");
         let name = match segments {
+            _ if door.is_some() => device.clone(),
             [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
             _ => named.or_else(|| segments.last()).map(text),
         };
         Some(Self {
             verb,
             kind,
-            door: None,
+            door,
             name,
-            device: id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text),
-            is_trial: form_urlencoded::parse(query.as_bytes())
-                .any(|(name, value)| name == "dry_run" && value == "true"),
+            device,
+            is_trial: door.is_none()
+                && form_urlencoded::parse(query.as_bytes())
+                    .any(|(name, value)| name == "dry_run" && value == "true"),
         })
     }
 
     /// The resource of the catalog that this is about, if it is about one; `made` is the name of a new one.
     pub(super) fn resource<'a>(&'a self, made: Option<&'a str>) -> Option<(Kind, &'a str)> {
         let name = self.name.as_deref().or(made)?;
-        let kind = Kind::parse(&self.kind)?;
+        let kind = Kind::parse(self.kind)?;
         (!self.is_trial).then_some((kind, name))
     }
 
@@ -244,7 +94,7 @@ impl Act {
         let about = about.map(|About(device)| device.as_str().to_owned());
         let entry = Entry {
             verb: verb.to_owned(),
-            kind: self.kind.clone(),
+            kind: self.kind.to_owned(),
             name: self.name.clone().or_else(|| made(answer)),
             device: about.or_else(|| self.device.clone()),
             status: status.as_u16(),
@@ -272,13 +122,6 @@ fn verb_of(method: &Method) -> Option<&'static str> {
     }
 }
 
-/// One of what the last part of a path with a name is about: `/api/v1/devices/{id}/shadows/{name}` → `shadow`.
-fn kind_of(path: &str) -> String {
-    let parts = path.rsplit('/');
-    let word = parts.into_iter().find(|part| !part.starts_with('{'));
-    singular(word.unwrap_or_default())
-}
-
 /// The word for one thing, as entries have it.
 pub(crate) fn singular(word: &str) -> String {
     let kind = Kind::parse(word).map(Kind::singular);
@@ -292,7 +135,10 @@ mod tests {
 
     fn act(method: &str, path: &str, segments: &[(&str, &str)], query: &str) -> Option<String> {
         let method = Method::from_bytes(method.as_bytes()).expect("a method");
-        let act = Act::of_route(&method, path, segments, query)?;
+        let route = crate::api::table()
+            .into_iter()
+            .find(|route| route.method == method && route.path == path);
+        let act = Act::of_route(&method, route.unwrap().policy.audit?, segments, query)?;
         let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let trial = if act.is_trial { " (trial)" } else { "" };
         let (name, device) = (text(act.name), text(act.device));
@@ -363,17 +209,5 @@ mod tests {
             "a=b&dry_run=true",
         );
         assert_eq!(trial.as_deref(), Some("delete site hq - (trial)"));
-    }
-
-    #[test]
-    fn no_word_is_kept_for_a_route_that_is_gone() {
-        let document = crate::api::openapi::openapi();
-        for (route, ..) in SPECIAL {
-            let (method, path) = route.split_once(' ').expect("method and route");
-            let described = &document["paths"][path][method.to_ascii_lowercase()];
-            // Only another way to say what is described.
-            let is_alias = path == "/heartbeat";
-            assert!(described.is_object() || is_alias, "{route}");
-        }
     }
 }

@@ -18,7 +18,7 @@ use std::{
 };
 
 use axum::{
-    extract::{MatchedPath, RawPathParams, Request, State, rejection::RawPathParamsRejection},
+    extract::{RawPathParams, Request, State, rejection::RawPathParamsRejection},
     http::StatusCode,
     middleware::Next,
     response::Response,
@@ -97,7 +97,6 @@ impl Audit {
 /// Has a request answered, and answers its client once there is an entry of it.
 pub(crate) async fn record(
     State(audit): State<Arc<Audit>>,
-    path: MatchedPath,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,
     next: Next,
@@ -105,7 +104,7 @@ pub(crate) async fn record(
     // A path that cannot be read is the handler's to refuse.
     let act = segments
         .ok()
-        .and_then(|segments| Act::of(&request, path.as_str(), &segments));
+        .and_then(|segments| Act::of(&request, &segments));
     let Some(act) = act else {
         return Ok(next.run(request).await);
     };

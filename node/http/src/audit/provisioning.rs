@@ -10,19 +10,6 @@ use crate::{
     problem::Problem,
 };
 
-/// The door that a route is.
-pub(super) fn door(route: &str) -> Option<Door> {
-    if route.starts_with("POST /.well-known/est/") {
-        return Some(Door::Est);
-    }
-    [
-        "POST /api/v1/devices/register",
-        "POST /api/v1/devices/{id}/certificates",
-    ]
-    .contains(&route)
-    .then_some(Door::Register)
-}
-
 /// Says in an answer which door gave it and, if it is a refusal, why.
 pub(super) fn tell(answer: &mut Response, door: Door) {
     let declined = answer

@@ -23,6 +23,7 @@ use crate::{
     server::{
         Origin, Peer,
         layers::is_local,
+        policy::RoutePolicy,
         quota::{Pool, Requester, Share},
     },
 };
@@ -31,17 +32,6 @@ use crate::{
 const OURS: &str = "umbel_";
 /// What a proxy says of a request that it brings from elsewhere.
 const BROUGHT: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
-
-/// Reads that a node with a stale catalog still authorizes. Operators need them to diagnose the lost quorum.
-const DIAGNOSTIC: [&str; 7] = [
-    "/livez",
-    "/readyz",
-    "/metrics",
-    "/api/v1/me",
-    "/api/v1/cluster",
-    "/api/v1/cluster/nodes",
-    "/api/v1/cluster/shards",
-];
 
 /// Everything that a request says about who asks. In its extensions, beside the [`Principal`].
 #[derive(Clone)]
@@ -126,7 +116,8 @@ pub(super) async fn recognise(
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
-    let is_diagnostic = parts.method == "GET" && DIAGNOSTIC.contains(&parts.uri.path());
+    let policy = parts.extensions.get::<RoutePolicy>();
+    let is_diagnostic = parts.method == "GET" && policy.is_some_and(|policy| policy.diagnostic);
     let asker = guard.who(&parts).await;
     let left = guard.count(&asker, &parts);
     let asker = confirmed(

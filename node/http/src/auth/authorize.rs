@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     Extension,
-    extract::{MatchedPath, RawPathParams, Request, State, rejection::RawPathParamsRejection},
+    extract::{RawPathParams, Request, State, rejection::RawPathParamsRejection},
     http::{HeaderMap, HeaderValue, Method, header},
     middleware::Next,
     response::Response,
@@ -16,17 +16,13 @@ use umbel_core::{
     policy::Action,
 };
 
-use super::{
-    Asker, Proof, Scope,
-    authenticate::token,
-    routes::{self, Need},
-    scope::known,
-};
+use super::{Asker, Proof, Scope, authenticate::token, scope::known};
 use crate::{
     api::shadows::model::CLASSIC,
     cursor,
     port::Backend,
     problem::{Kind, Problem},
+    server::policy::{Permission, RoutePolicy},
 };
 
 /// What a request that changes something brings beside the cookie of its session.
@@ -36,71 +32,67 @@ const CSRF: &str = "x-csrf-token";
 pub(super) async fn permit(
     State(backend): State<Arc<dyn Backend>>,
     Extension(asker): Extension<Asker>,
-    path: MatchedPath,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let method = match request.method() {
-        &Method::HEAD => "get".to_owned(),
-        method => method.as_str().to_ascii_lowercase(),
-    };
-    let route = (method.as_str(), path.as_str());
     let segment = |name| {
         // What is no text is refused by the handler, which says so.
         let mut all = segments.iter().flat_map(RawPathParams::iter);
         all.find(|(key, _)| *key == name).map(|(_, value)| value)
     };
-    let Some(need) = routes::need(route.0, route.1) else {
+    let Some(&policy) = request.extensions().get::<RoutePolicy>() else {
         tracing::error!(
-            method,
-            path = path.as_str(),
+            method = %request.method(),
+            path = request.uri().path(),
             "internal error: the route has no permission rule"
         );
         return Err(Problem::new(Kind::Forbidden)
             .with_detail("this route has no permission rule, so access is denied"));
     };
-    let reach = match need {
-        Need::Nothing if !asker.is_far || routes::is_open(route.0, route.1) => Reach::Nothing,
-        Need::Login | Need::Nothing => {
-            asker.is_known(route, request.headers())?;
+    let reach = match policy.permission {
+        Permission::Public if !asker.is_far || policy.open_to_network => Reach::Nothing,
+        Permission::Authenticated | Permission::InHandler | Permission::Public => {
+            asker.is_known(policy, &request)?;
             Reach::Nothing
         },
-        Need::Enrolment => {
+        Permission::Provisioning => {
             let is_person = asker.principal.by != Proof::Nothing && asker.device.is_none();
             if asker.is_far || is_person || token(request.headers()).is_some() {
-                asker.is_known(route, request.headers())?;
+                asker.is_known(policy, &request)?;
                 asker.reach(Area::Devices, Verb::Write)?
             } else {
                 Reach::Nothing
             }
         },
-        Need::Secrets => {
-            asker.is_known(route, request.headers())?;
+        Permission::Secrets => {
+            asker.is_known(policy, &request)?;
             asker.has_credentials()?;
             asker.reach(Area::Cluster, Verb::Write)?
         },
-        Need::Right(area, verb) => {
-            asker.is_known(route, request.headers())?;
+        Permission::Scoped(area, verb) => {
+            asker.is_known(policy, &request)?;
             let reach = asker.reach(area, verb)?;
             if area == Area::Catalog(Resource::Site) {
                 is_at(&reach, verb, segment("name"))?;
             }
             reach
         },
-        Need::Device(area, verb) | Need::Own(area, verb) => {
-            asker.is_known(route, request.headers())?;
+        Permission::Device(area, verb)
+        | Permission::DeviceOrNew(area, verb)
+        | Permission::DeviceOrSelf(area, verb) => {
+            asker.is_known(policy, &request)?;
             let id = segment("id").unwrap_or_default();
             if let Some(device) = &asker.device {
                 is_itself(device, id)?;
-                if matches!(need, Need::Device(..)) {
+                if !matches!(policy.permission, Permission::DeviceOrSelf(..)) {
                     own(device, segment("name"), area, verb)?;
                 }
                 Reach::Everything
             } else {
                 let reach = asker.reach(area, verb)?;
                 if let Reach::Devices(devices) = &reach {
-                    let may_be_new = route == ("put", "/api/v1/devices/{id}");
+                    let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
                     is_reached(backend.as_ref(), devices, id, may_be_new).await?;
                 }
                 reach
@@ -114,12 +106,14 @@ pub(super) async fn permit(
 
 impl Asker {
     /// Whether there is anybody, and it is they who ask and not a page that their browser shows.
-    fn is_known(&self, (method, path): (&str, &str), headers: &HeaderMap) -> Result<(), Problem> {
+    fn is_known(&self, policy: RoutePolicy, request: &Request) -> Result<(), Problem> {
+        let headers = request.headers();
+        let is_write = ![Method::GET, Method::HEAD].contains(request.method());
         if let Some(why) = &self.why_not {
             return Err(why.clone().into());
         }
         if self.is_far {
-            if routes::is_open(method, path) {
+            if policy.open_to_network {
                 return Ok(());
             }
             let detail = "this listener has no TLS and serves this route only to the node's own machine; from other machines use HTTPS: see [api]";
@@ -130,11 +124,11 @@ impl Asker {
                 "log in (POST /api/v1/login), or send a token: `Authorization: Bearer umbel_pat_…`";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
         }
-        if self.principal.by == Proof::Local && method != "get" && is_cross_origin(headers) {
+        if self.principal.by == Proof::Local && is_write && is_cross_origin(headers) {
             let detail = "cross-origin requests cannot make changes, even from a browser on the node's own machine";
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
-        let Some(csrf) = self.csrf.as_deref().filter(|_| method != "get") else {
+        let Some(csrf) = self.csrf.as_deref().filter(|_| is_write) else {
             return Ok(());
         };
         let shown = headers.get(CSRF).map(HeaderValue::as_bytes);

@@ -2,7 +2,7 @@
 //!
 //! A request is somebody's before a handler sees it: the guard finds out whose, from a token, a session, a device's
 //! certificate, or because it came in where nobody has to say, and puts the [`Principal`] into its extensions
-//! (`recognise`). Then it looks up what the route needs (`routes`) and whether that somebody has it (`permit`). What a right
+//! (`authenticate`). Then it looks up what the route needs (its `RoutePolicy`) and whether that somebody has it (`authorize`). What a right
 //! leaves out of lists and streams is for their handlers ([`Scope`]). Who there is, and what proves it, is decided behind
 //! [`Gatekeeper`].
 
@@ -15,7 +15,6 @@ mod oidc;
 mod principal;
 mod rate_limit;
 mod revalidation;
-mod routes;
 mod scope;
 mod stream_access;
 

@@ -23,7 +23,10 @@ use crate::{
     grants::Grantor,
     port::Backend,
     problem::Problem,
-    server::Origin,
+    server::{
+        Origin,
+        policy::{Permission, RoutePolicy},
+    },
 };
 
 /// What tells who asks.
@@ -121,9 +124,24 @@ pub(super) async fn recognise(
     response
 }
 
-/// Lets nobody pass who is not known. The audit log hears of them.
-pub(super) async fn only_known(_known: Call, request: Request, next: Next) -> Response {
-    next.run(request).await
+/// Rejects a call that is unsigned or lacks the permission of its route. The audit log records the rejection.
+pub(super) async fn authorize(
+    call: Call,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, AwsError> {
+    let policy = request.extensions().get::<RoutePolicy>();
+    match policy.map(|policy| policy.permission) {
+        Some(Permission::Authenticated | Permission::InHandler) => {},
+        Some(Permission::Scoped(area, verb)) => {
+            request.extensions_mut().insert(call.may(verb, area)?);
+        },
+        Some(_) | None => {
+            let why = "this route has no permission rule, so access is denied";
+            return Err(AwsError::new(Exception::Forbidden, why));
+        },
+    }
+    Ok(next.run(request).await)
 }
 
 impl Door {

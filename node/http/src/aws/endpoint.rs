@@ -6,7 +6,12 @@ use axum::{
 };
 use serde_json::json;
 
-use super::{call::Call, error::AwsError, input::Parameters, wire::answer};
+use super::{
+    error::AwsError,
+    input::Parameters,
+    routes::{Route, routes},
+    wire::answer,
+};
 
 const KINDS: [&str; 4] = [
     "iot:Data-ATS",
@@ -15,9 +20,14 @@ const KINDS: [&str; 4] = [
     "iot:CredentialProvider",
 ];
 
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/endpoint" => describe, Authenticated;
+    }
+}
+
 /// `DescribeEndpoint`: the name by which this client reached us. Callers add a port of their own.
-pub(super) async fn describe(
-    _: Call,
+async fn describe(
     parameters: Parameters,
     uri: Uri,
     headers: HeaderMap,

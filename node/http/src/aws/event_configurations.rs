@@ -9,21 +9,27 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use umbel_core::{
-    access,
-    catalog::{EVENTS_SETTING, EventType, Rejected, Verb},
-};
+use umbel_core::catalog::{EVENTS_SETTING, EventType, Rejected, Verb};
 
 use super::{
     AwsError,
     call::Call,
     catalog::{SETTINGS, named, read},
+    routes::{Route, routes},
     wire::{answer, shape},
 };
 use crate::catalog::Refused;
 
 /// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
 const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/event-configurations" => describe, Scoped(Catalog(Kind::Setting), Read);
+        PATCH "/event-configurations" => update,
+            Scoped(Catalog(Kind::Setting), Write), ("setting", "change");
+    }
+}
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -38,8 +44,7 @@ struct Switch {
 }
 
 /// `DescribeEventConfigurations`.
-pub(super) async fn describe(call: Call) -> Result<Response, AwsError> {
-    SETTINGS.need(&call, access::Verb::Read)?;
+async fn describe(call: Call) -> Result<Response, AwsError> {
     let is_on = |events| read(&call, |catalog| catalog.publishes(events));
     let ours = EventType::ALL.map(|events| (events.word().to_uppercase(), is_on(events)));
     let all = ours
@@ -60,8 +65,7 @@ pub(super) async fn describe(call: Call) -> Result<Response, AwsError> {
 }
 
 /// `UpdateEventConfigurations`. Types that are not named stay as they are.
-pub(super) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    SETTINGS.need(&call, access::Verb::Write)?;
+async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let switches = shape::<Update>(&body)?.event_configurations.into_iter();
     let switches = switches.filter(|(word, _)| !WITHOUT_EVENTS.contains(&word.as_str()));
     let patch = switches.map(|(word, switch)| (word.to_lowercase(), switch.enabled));

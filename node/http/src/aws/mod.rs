@@ -15,10 +15,11 @@ use axum::{
 use rustls::pki_types::CertificateDer;
 use umbel_actors::Refused;
 
+use self::rollouts::jobs_data;
 use crate::{
     limits::Limits,
     port::{Backend, BoxFuture},
-    server::{Peer, Role, layers},
+    server::{Peer, Role, layers, policy::PolicyTable},
 };
 
 mod call;
@@ -41,6 +42,7 @@ mod publish;
 pub(crate) mod registry_events;
 mod retained;
 mod rollouts;
+mod routes;
 mod shadows;
 mod signature;
 mod tags;
@@ -49,7 +51,6 @@ mod things;
 mod wire;
 
 pub use caller::Caller;
-pub(crate) use control::ACTS;
 pub use control::Control;
 pub(crate) use error::AwsError;
 
@@ -83,21 +84,17 @@ pub fn aws_router(
         backend: Arc::clone(&backend),
     };
     let authenticate = middleware::from_fn_with_state(identify, authenticate);
-    let jobs = any(rollouts::jobs_data::by_certificate)
+    let jobs = any(jobs_data::by_certificate)
         .layer(authenticate.clone())
         .with_state(plane.clone());
+    let mut policies = PolicyTable::default();
     let jobs_and_control = match control {
-        Some(control) => {
-            control
-                .router(backend, limits)
-                .route_layer(middleware::from_fn_with_state(
-                    jobs,
-                    rollouts::jobs_data::divert,
-                ))
-        },
+        Some(control) => control
+            .router(backend, limits, &mut policies)
+            .route_layer(middleware::from_fn_with_state(jobs, jobs_data::divert)),
         None => Router::new()
-            .route(rollouts::jobs_data::ALL, jobs.clone())
-            .route(rollouts::jobs_data::ONE, jobs),
+            .route(jobs_data::ALL, jobs.clone())
+            .route(jobs_data::ONE, jobs),
     };
     let router = Router::new()
         .route(
@@ -125,7 +122,7 @@ pub fn aws_router(
         .route_layer(authenticate)
         .with_state(plane)
         .merge(jobs_and_control);
-    layers::around(router, Role::Aws, limits)
+    layers::around(router, policies, Role::Aws, limits)
 }
 
 /// What a signed request hears whose path is none of ours. `ResourceNotFoundException` would tell a script that what it wants to

@@ -17,9 +17,23 @@ use super::{
     catalog::{TYPES, member, named, said},
     error::AwsError,
     input::{Parameters, Segment},
+    routes::{Route, routes},
     tags::{Tag, entries},
     wire::{answer, both, shape},
 };
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/thing-types" => list, Scoped(Catalog(Kind::Type), Read);
+        GET "/thing-types/{name}" => describe, Scoped(Catalog(Kind::Type), Read);
+        POST "/thing-types/{name}" => create,
+            Scoped(Catalog(Kind::Type), Write), ("type", "create");
+        PATCH "/thing-types/{name}" => update, InHandler, ("type", "change");
+        DELETE "/thing-types/{name}" => delete,
+            Scoped(Catalog(Kind::Type), Delete), ("type", "delete");
+        POST "/thing-types/{name}/deprecate" => deprecate, InHandler, ("type", "change");
+    }
+}
 
 /// What calls say of a type.
 #[derive(Debug, Default, Deserialize)]
@@ -58,12 +72,7 @@ impl Properties {
 }
 
 /// `CreateThingType`.
-pub(super) async fn create(
-    call: Call,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    TYPES.need(&call, access::Verb::Write)?;
+async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let name = named(&name)?;
     let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
@@ -78,30 +87,21 @@ pub(super) async fn create(
 }
 
 /// `DescribeThingType`.
-pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    TYPES.need(&call, access::Verb::Read)?;
+async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, one) = TYPES.known(&call, &name)?;
     let id = json!({ "thingTypeId": TYPES.id(&name) });
     Ok(answer(both(shown(&call, &name, &one), id)))
 }
 
 /// `UpdateThingType`.
-pub(super) async fn update(
-    call: Call,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let patch = wanted.thing_type_properties.patch()?;
     merge(&call, &name, &patch).await
 }
 
 /// `DeprecateThingType`, which can be undone.
-pub(super) async fn deprecate(
-    call: Call,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     let flag = Some(true).filter(|_| !wanted.undo_deprecate);
     merge(&call, &name, &json!({ "deprecated": flag })).await
@@ -116,8 +116,7 @@ async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsEr
 }
 
 /// `DeleteThingType`: of one that is deprecated, and that no thing has.
-pub(super) async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    TYPES.need(&call, access::Verb::Delete)?;
+async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, one) = TYPES.known(&call, &name)?;
     if !DeviceType::of(&one).is_deprecated {
         let why = format!("Cannot delete {name}: deprecate it first");
@@ -150,7 +149,7 @@ async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
 }
 
 /// `ListThingTypes`.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let wanted = parameters.get("thingTypeName");
     let (types, next) = TYPES.list(&call, &parameters, |name, _| {
         wanted.is_none_or(|wanted| wanted == name.as_str())

@@ -10,13 +10,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{DeviceView, EditError, Filter};
-use umbel_core::{
-    access::{Area, Verb},
-    device::Attributes,
-    ids::DeviceId,
-    json::Members,
-    query::Query,
-};
+use umbel_core::{device::Attributes, ids::DeviceId, json::Members, query::Query};
 
 use super::{
     call::Call,
@@ -25,6 +19,7 @@ use super::{
     input::{self, Parameters, Segment},
     names::{arn, thing_id},
     pagination::{after, limit},
+    routes::{Route, routes},
     wire::{answer, both, shape},
 };
 use crate::{
@@ -36,6 +31,16 @@ use crate::{
 
 /// How often a change begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/things" => list, Scoped(Devices, Read);
+        GET "/things/{id}" => describe, Scoped(Devices, Read);
+        POST "/things/{id}" => create, Scoped(Devices, Write), ("device", "create");
+        PATCH "/things/{id}" => update, Scoped(Devices, Write), ("device", "change");
+        DELETE "/things/{id}" => delete, Scoped(Devices, Delete), ("device", "delete");
+    }
+}
 
 /// What `CreateThing` and `UpdateThing` say.
 #[derive(Debug, Default, Deserialize)]
@@ -101,12 +106,12 @@ impl Said {
 }
 
 /// `CreateThing`. The same again is no error, so that a client may repeat what it has no answer to.
-pub(super) async fn create(
+async fn create(
     call: Call,
+    scope: Scope,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let said: Said = shape(&body)?;
     said.check()?;
@@ -154,8 +159,7 @@ pub(super) async fn create(
 }
 
 /// `DescribeThing`.
-pub(super) async fn describe(call: Call, Segment(thing): Segment) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
+async fn describe(call: Call, scope: Scope, Segment(thing): Segment) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let device = found(&call, &scope, &thing).await?;
     let more = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
@@ -163,12 +167,12 @@ pub(super) async fn describe(call: Call, Segment(thing): Segment) -> Result<Resp
 }
 
 /// `UpdateThing`.
-pub(super) async fn update(
+async fn update(
     call: Call,
+    scope: Scope,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let said: Said = shape(&body)?;
     said.check()?;
@@ -221,12 +225,12 @@ fn admitted(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsE
 }
 
 /// `DeleteThing`. One that is not there is gone already.
-pub(super) async fn delete(
+async fn delete(
     call: Call,
+    scope: Scope,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Delete, Area::Devices)?;
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
     let gone = |change| Ok((Extension(change), answer(json!({}))).into_response());
@@ -249,8 +253,7 @@ pub(super) async fn delete(
 }
 
 /// `ListThings`. A page may hold fewer than it could and still have a next one.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
+async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
     let wanted = Wanted::read(&parameters)?;
     let after = after(&parameters)?;

@@ -29,6 +29,7 @@ use umbel_core::quota::Quota;
 
 use super::{
     Role, Seat,
+    policy::{PolicyTable, RoutePolicy},
     quota::{Permit, Pool, Requester, Shares},
     streamed_body,
 };
@@ -54,6 +55,7 @@ pub(crate) struct RequestId(pub(crate) Arc<str>);
 #[derive(Debug)]
 struct Edge {
     role: Role,
+    policies: PolicyTable,
     limits: Limits,
     slots: Arc<Pool>,
     seed: RandomState,
@@ -61,9 +63,10 @@ struct Edge {
 }
 
 /// Puts the edge around a router.
-pub(crate) fn around(router: Router, role: Role, limits: &Limits) -> Router {
+pub(crate) fn around(router: Router, policies: PolicyTable, role: Role, limits: &Limits) -> Router {
     let edge = Arc::new(Edge {
         role,
+        policies,
         limits: limits.clone(),
         slots: Arc::new(Pool::new(
             Shares::new(Quota::Requests, limits.quotas.requests),
@@ -97,6 +100,7 @@ async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -
     let asked = request.method().clone();
     let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
+    edge.policies.attach(&mut request);
     let answer = match Box::pin(edge.answer(request, next, &id)).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
@@ -146,7 +150,8 @@ impl Edge {
             ));
         }
         let _slot = self.slot(&mut parts).await?;
-        if streamed_body::is_streamed(&parts) {
+        let policy = parts.extensions.get::<RoutePolicy>();
+        if policy.is_some_and(|policy| policy.streamed_body) {
             return self
                 .stream(Request::from_parts(parts, body), next, id)
                 .await;

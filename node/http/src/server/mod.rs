@@ -37,6 +37,7 @@ use crate::{auth::of_address, limits::Limits, metrics as names};
 
 mod connections;
 pub(crate) mod layers;
+pub(crate) mod policy;
 pub(crate) mod quota;
 mod streamed_body;
 mod write_timeout;

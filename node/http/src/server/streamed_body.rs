@@ -2,29 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use axum::{BoxError, body::Body, extract::MatchedPath, http::request::Parts};
+use axum::{BoxError, body::Body};
 use futures_util::{StreamExt as _, stream};
 use tokio::{sync::Mutex, time::timeout};
 
-/// Method and route.
-const STREAMED: &[(&str, &str)] = &[
-    ("POST", "/api/v1/devices/{id}/events"),
-    (
-        "PUT",
-        "/api/v1/devices/{id}/events/{event}/attachments/{name}",
-    ),
-    ("POST", "/api/v1/controller-metadata"),
-    ("POST", "/api/v1/events"),
-    ("POST", "/api/v1/events/media"),
-];
-
 /// How long such a body may take as a whole: 16 MiB at 30 KiB a second.
 pub(super) const STREAMED_WITHIN: Duration = Duration::from_mins(10);
-
-pub(super) fn is_streamed(request: &Parts) -> bool {
-    let route = request.extensions.get::<MatchedPath>();
-    route.is_some_and(|route| STREAMED.contains(&(request.method.as_str(), route.as_str())))
-}
 
 /// A body that its handler may read, and whose rest the edge gets back.
 pub(super) struct Lent(Arc<Mutex<Body>>);

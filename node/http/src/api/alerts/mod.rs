@@ -39,7 +39,16 @@ const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
 const LOOKS: (Duration, usize) = (Duration::from_millis(50), 40);
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![list, get, acknowledge, silence, unsilence, deliveries, test]
+    routes![
+        list,
+        get,
+        acknowledge,
+        silence,
+        unsilence,
+        deliveries,
+        test,
+        preview::preview
+    ]
 }
 
 /// The path of an alert.
@@ -84,9 +93,10 @@ struct WhichDeliveries {
 /// List alerts.
 ///
 /// Open alerts come first, then recently resolved ones, each newest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/alerts",
+    permission = Scoped(Alerts, Read),
     operation_id = "listAlerts",
     tag = "alerts",
     params(WhichAlerts, Paging),
@@ -132,9 +142,10 @@ async fn list(
 }
 
 /// Get an alert and its timeline.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/alerts/{alert}",
+    permission = Scoped(Alerts, Read),
     operation_id = "getAlert",
     tag = "alerts",
     params(AlertPath),
@@ -151,9 +162,11 @@ async fn get(
 /// Acknowledge an alert.
 ///
 /// Channels receive no more reminders about it.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/alerts/{alert}/acknowledge",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "acknowledge"),
     operation_id = "acknowledgeAlert",
     tag = "alerts",
     params(AlertPath),
@@ -183,9 +196,11 @@ async fn acknowledge(
 /// Silence an alert.
 ///
 /// Creates a temporary silence named `alert-{alert}` for the rule and group of the alert.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/alerts/{alert}/silence",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "silence"),
     operation_id = "silenceAlert",
     tag = "alerts",
     params(AlertPath),
@@ -247,9 +262,11 @@ async fn silence(
 /// End the silence of an alert.
 ///
 /// The silence must cover only the rule and group of this alert.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/alerts/{alert}/silence",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "unsilence"),
     operation_id = "unsilenceAlert",
     tag = "alerts",
     params(AlertPath),
@@ -300,9 +317,10 @@ async fn unsilence(
 /// List notification deliveries.
 ///
 /// Newest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/deliveries",
+    permission = Scoped(Alerts, Read),
     operation_id = "listDeliveries",
     tag = "alerts",
     params(WhichDeliveries, Paging),
@@ -350,9 +368,11 @@ async fn deliveries(
 /// Send a test message through a channel.
 ///
 /// The node that receives the request makes one attempt. `status` shows whether the message was delivered.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/channels/{name}/test",
+    permission = Scoped(Catalog(Kind::Channel), Write),
+    audit = ("channel", "test"),
     operation_id = "testChannel",
     tag = "alerts",
     params(ResourcePath),

@@ -96,9 +96,11 @@ impl From<Finding> for AlertPreviewGroup {
 /// Preview an alert rule.
 ///
 /// Evaluates the condition once, and ignores `for` and `disabled`. Nothing is stored or sent.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/alert-rule-preview",
+    permission = Scoped(Catalog(Kind::AlertRule), Write),
+    audit = ("alert-rule", "test"),
     operation_id = "previewAlertRule",
     tag = "alerts",
     request_body = AlertPreviewRequest,

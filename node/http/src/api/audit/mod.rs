@@ -26,6 +26,7 @@ use super::{
     Context,
     input::{Paging, Parameters},
     openapi::problems::Always,
+    routes::{Route, routes},
 };
 use crate::{
     audit::singular, auth::Principal, limits::PAGE_MAX, port::Backend, problem::Problem,
@@ -36,6 +37,10 @@ use crate::{
 const NDJSON: &str = "application/x-ndjson";
 /// Questions for one page: of what is rare much has to be read before anything is found.
 const LOOKS: usize = 20;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![list]
+}
 
 /// Audit log filters.
 #[derive(utoipa::IntoParams)]
@@ -66,9 +71,10 @@ pub(super) struct Which {
 ///
 /// Lists changes and denied requests, newest first. With `Accept: application/x-ndjson`, the response streams all matching
 /// entries, one per line. The last line then lists any unreadable shards as `{"missing_shards":[…]}`.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/audit",
+    permission = Scoped(Audit, Read),
     operation_id = "listAudit",
     tag = "audit",
     params(Which, Paging),

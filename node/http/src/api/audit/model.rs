@@ -9,7 +9,7 @@ use crate::time::Moment;
 
 /// A page of the audit log, newest first.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct AuditEntries {
+pub(crate) struct AuditEntries {
     /// The entries.
     pub items: Vec<AuditEntry>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -23,7 +23,7 @@ pub struct AuditEntries {
 
 /// A change made by one request, or a denied request.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct AuditEntry {
+pub(crate) struct AuditEntry {
     /// The unique ID of the entry.
     pub id: String,
     /// The time of the request, by the clock of the node that received it.

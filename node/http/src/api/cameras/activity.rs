@@ -101,9 +101,10 @@ struct Wanted {
 /// List camera events.
 ///
 /// Newest first. Includes events that have not ended.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/events",
+    permission = Scoped(Events, Read),
     operation_id = "listCameraEvents",
     tag = "cameras",
     params(Wanted),
@@ -263,9 +264,11 @@ struct CleanedUp {
 }
 
 /// Delete old camera events with their pictures and recordings.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/admin/cleanup",
+    permission = Scoped(Events, Delete),
+    audit = ("event", "purge"),
     operation_id = "cleanUpCameraEvents",
     tag = "cameras",
     request_body(content = Option<Cleanup>),

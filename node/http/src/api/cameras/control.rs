@@ -79,9 +79,11 @@ pub(super) struct CameraSettings {
 /// Set the mode of a camera.
 ///
 /// Umbel resends the mode whenever the camera connects.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/mode/{id}/{mode}",
+    permission = Scoped(Devices, Write),
+    audit = ("mode", "change"),
     operation_id = "setCameraMode",
     tag = "cameras",
     params(ModePath),
@@ -111,9 +113,11 @@ async fn after_last_report(context: &Context, id: &str) {
 }
 
 /// Reboot a camera.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/reboot/{id}",
+    permission = Scoped(Devices, Write),
+    audit = ("camera", "reboot"),
     operation_id = "rebootCamera",
     tag = "cameras",
     params(CameraPath),
@@ -138,9 +142,11 @@ pub(super) async fn reboot(
 /// Update the settings of a camera.
 ///
 /// Omitted settings keep their values. Umbel sends all settings now and whenever the camera connects.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/settings/{id}",
+    permission = Scoped(Devices, Write),
+    audit = ("camera", "configure"),
     operation_id = "changeCameraSettings",
     tag = "cameras",
     params(CameraPath),
@@ -160,9 +166,10 @@ pub(super) async fn change_settings(
 }
 
 /// Get the settings of a camera.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/control/settings/{id}",
+    permission = Scoped(Shadows, Read),
     operation_id = "getCameraSettings",
     tag = "cameras",
     params(CameraPath),

@@ -53,9 +53,10 @@ pub(super) struct Camera {
 /// List cameras.
 ///
 /// Sorted by ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/cameras",
+    permission = Scoped(Devices, Read),
     operation_id = "listCameras",
     tag = "cameras",
     params(

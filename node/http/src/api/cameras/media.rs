@@ -112,9 +112,10 @@ async fn respond(
 }
 
 /// Get the thumbnail of a camera event.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/thumbnail/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraThumbnail",
     tag = "cameras",
     params(EventPath, Whose),
@@ -146,9 +147,10 @@ pub(super) async fn thumbnail(
 /// Get the recording of a camera event as an HLS playlist.
 ///
 /// The playlist uses the highest resolution that was uploaded.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/playlist/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraPlaylist",
     tag = "cameras",
     params(EventPath, Whose),
@@ -184,9 +186,10 @@ pub(super) async fn playlist(
 }
 
 /// Get the AES-128 key of a recording.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/key/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraKey",
     tag = "cameras",
     params(EventPath, Whose),
@@ -211,9 +214,10 @@ pub(super) async fn key(
 /// Get a segment of a recording.
 ///
 /// The segment is encrypted in CBC mode with an all-zero IV.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/segment/{event}/{segment}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraSegment",
     tag = "cameras",
     params(SegmentPath, Whose),

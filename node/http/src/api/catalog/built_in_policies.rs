@@ -65,9 +65,10 @@ pub(crate) struct BuiltInPolicies {
 }
 
 /// List the built-in MQTT policies.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/built-in-policies",
+    permission = Scoped(Catalog(Kind::Policy), Read),
     operation_id = "listBuiltInPolicies",
     tag = "catalog",
     responses((status = 200, description = "The policies", body = BuiltInPolicies), Always)

@@ -1,4 +1,4 @@
-//! The routes of each resource kind. Handlers and schemas are written once, with `Any` in place of the kind's name.
+//! The OpenAPI description of each resource kind. Handlers and schemas are written once, with `Any` in place of the kind's name.
 
 use serde_json::Value;
 use umbel_core::catalog::Kind;
@@ -15,31 +15,10 @@ use crate::api::{
     alerts::model,
     profiles::model::ProfileSpec,
     rollouts::model::{CommandSpec, RolloutSpec},
-    routes::{Route, Schemas, routes},
+    routes::Schemas,
     sinks::model::SinkSpec,
     streams::model::StreamSpec,
 };
-
-/// Lists the routes of all kinds except sessions, which have routes of their own.
-pub(crate) fn routes() -> Vec<Route> {
-    let mut all = Vec::new();
-    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
-        for mut route in routes![
-            super::list,
-            super::create,
-            super::get,
-            super::put,
-            super::patch,
-            super::delete,
-            super::revisions
-        ] {
-            route.path = route.path.replace("Anys", kind.plural());
-            route.kind = Some(kind);
-            all.push(route);
-        }
-    }
-    all
-}
 
 /// Replaces `Any` with the name of `kind` in a part of the OpenAPI document.
 pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {

@@ -24,8 +24,6 @@ use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
 
-pub(super) use kinds::routes;
-
 use self::{
     input::{Definition, conditions},
     model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
@@ -35,6 +33,7 @@ use super::{
     Context, body,
     input::{Only, Paging, Parameters, Segments, Unless},
     openapi::problems::{OnDevice, OnWrite},
+    routes::{Route, routes},
 };
 use crate::{
     auth::Scope,
@@ -46,6 +45,24 @@ use crate::{
 
 /// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// Lists the routes of all kinds except sessions, which have routes of their own.
+pub(super) fn routes() -> Vec<Route> {
+    let per_kind = [
+        list_route,
+        create_route,
+        get_route,
+        put_route,
+        patch_route,
+        delete_route,
+        revisions_route,
+    ];
+    let mut all = routes![built_in_policies::list];
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
+        all.extend(per_kind.map(|route| route(kind)));
+    }
+    all
+}
 
 /// The path of a resource.
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -79,9 +96,11 @@ struct Forcing {
 /// List the resources of this kind.
 ///
 /// Sorted by name.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/Anys",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
     operation_id = "listAnys",
     tag = "catalog",
     params(Paging),
@@ -140,9 +159,12 @@ async fn list(
 /// Create a resource.
 ///
 /// Fails if the resource already exists.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/Anys",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "create"),
     operation_id = "createAny",
     tag = "catalog",
     params(Trying),
@@ -171,9 +193,11 @@ async fn create(
 }
 
 /// Get a resource.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
     operation_id = "getAny",
     tag = "catalog",
     params(ResourcePath, Unless),
@@ -220,9 +244,12 @@ async fn get(
 }
 
 /// Create or replace a resource.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "change"),
     operation_id = "putAny",
     tag = "catalog",
     params(ResourcePath, Trying, Only, Unless),
@@ -247,9 +274,12 @@ async fn put(
 }
 
 /// Update a resource with a JSON merge patch.
-#[utoipa::path(
+#[umbel_macros::route(
     patch,
     path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "change"),
     operation_id = "patchAny",
     tag = "catalog",
     params(ResourcePath, Trying, Only),
@@ -274,9 +304,12 @@ async fn patch(
 /// Delete a resource.
 ///
 /// Returns 409 and a list of `dependents` if the resource is in use.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Delete),
+    audit = (kind.singular(), "delete"),
     operation_id = "deleteAny",
     tag = "catalog",
     params(ResourcePath, Trying, Forcing, Only),
@@ -298,9 +331,11 @@ async fn delete(
 }
 
 /// List the stored revisions of a resource.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/Anys/{name}/revisions",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
     operation_id = "listAnyRevisions",
     tag = "catalog",
     params(ResourcePath),

@@ -42,9 +42,10 @@ struct Form {
 /// Get the certificate revocation list (CRL) of a CA.
 ///
 /// The CRL follows RFC 5280 and is valid for one week.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/authorities/{name}/crl",
+    permission = Scoped(Catalog(Kind::Authority), Read),
     operation_id = "getAuthorityCrl",
     tag = "certificates",
     params(AuthorityPath, Form),

@@ -24,9 +24,10 @@ use crate::{
 };
 
 /// List the registered certificates of a device.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/certificates",
+    permission = Device(Certificates, Read),
     operation_id = "listDeviceCertificates",
     tag = "certificates",
     params(DevicePath, Paging),
@@ -63,9 +64,11 @@ pub(crate) async fn list(
 ///
 /// Revokes its registered certificates and the certificate of its current connection. With `until`, Umbel also rejects all other
 /// certificates issued for the device before now. Use this for a stolen device whose certificate you do not have.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/certificates/revoke",
+    permission = Device(Certificates, Write),
+    audit = ("device", "revoke"),
     operation_id = "revokeDevice",
     tag = "certificates",
     params(DevicePath),
@@ -96,9 +99,11 @@ pub(crate) async fn revoke(
 /// Readmit a device.
 ///
 /// The device can connect again with any certificate that is not itself revoked.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/certificates/readmit",
+    permission = Device(Certificates, Write),
+    audit = ("device", "readmit"),
     operation_id = "readmitDevice",
     tag = "certificates",
     params(DevicePath),

@@ -30,6 +30,7 @@ use super::{
     cluster::Plain,
     input::{Paging, Parameters, Segments},
     openapi::problems::{Always, OnChange, OnOne},
+    routes::{Route, routes},
 };
 use crate::{
     audit::{About, Change},
@@ -40,6 +41,25 @@ use crate::{
 };
 
 const CERTIFICATE: &str = "certificate";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list,
+        register,
+        expiry,
+        get,
+        delete,
+        revoke,
+        deactivate,
+        activate,
+        policies::attach,
+        policies::detach,
+        crl::get,
+        device::list,
+        device::revoke,
+        device::readmit
+    ]
+}
 
 /// The path of a certificate.
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -88,9 +108,10 @@ struct Which {
 ///
 /// Sorted by ID. A certificate can be valid without being registered. A page can have fewer than `limit` items and still have a
 /// `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/certificates",
+    permission = Scoped(Certificates, Read),
     operation_id = "listCertificates",
     tag = "certificates",
     params(Which, Paging),
@@ -120,9 +141,10 @@ pub(super) async fn list(
 }
 
 /// Count certificates by month of expiry.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/certificates/expiry",
+    permission = Scoped(Certificates, Read),
     operation_id = "countCertificateEnds",
     tag = "certificates",
     params(Which),
@@ -149,9 +171,10 @@ pub(super) async fn expiry(
 }
 
 /// Get a certificate.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/certificates/{id}",
+    permission = Scoped(Certificates, Read),
     operation_id = "getCertificate",
     tag = "certificates",
     params(CertificatePath),
@@ -168,9 +191,11 @@ pub(super) async fn get(
 /// Register a certificate.
 ///
 /// Use this for a certificate that was issued elsewhere or presented by a device. Idempotent.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/certificates",
+    permission = Scoped(Certificates, Write),
+    audit = ("certificate", "create"),
     operation_id = "registerCertificate",
     tag = "certificates",
     request_body = NewCertificate,
@@ -244,9 +269,11 @@ pub(super) async fn register(
 /// Revoke a certificate permanently.
 ///
 /// All nodes reject the certificate within a second and close the connections that use it.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/certificates/{id}/revoke",
+    permission = Scoped(Certificates, Write),
+    audit = ("certificate", "revoke"),
     operation_id = "revokeCertificate",
     tag = "certificates",
     params(CertificatePath),
@@ -265,9 +292,11 @@ pub(super) async fn revoke(
 /// Deactivate a certificate.
 ///
 /// Closes the connections that use the certificate, and rejects it until you activate it again.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/certificates/{id}/deactivate",
+    permission = Scoped(Certificates, Write),
+    audit = ("certificate", "deactivate"),
     operation_id = "deactivateCertificate",
     tag = "certificates",
     params(CertificatePath),
@@ -284,9 +313,11 @@ pub(super) async fn deactivate(
 }
 
 /// Activate or reactivate a certificate.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/certificates/{id}/activate",
+    permission = Scoped(Certificates, Write),
+    audit = ("certificate", "activate"),
     operation_id = "activateCertificate",
     tag = "certificates",
     params(CertificatePath),
@@ -305,9 +336,11 @@ pub(super) async fn activate(
 /// Delete a certificate that is not active.
 ///
 /// Umbel continues to reject the certificate until it expires.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/certificates/{id}",
+    permission = Scoped(Certificates, Delete),
+    audit = ("certificate", "delete"),
     operation_id = "deleteCertificate",
     tag = "certificates",
     params(CertificatePath),

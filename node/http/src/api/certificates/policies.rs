@@ -33,9 +33,11 @@ pub(crate) struct AttachmentPath {
 /// Attach a policy to a certificate.
 ///
 /// The device has only the combined permissions of the attached policies. They also apply to open connections.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/certificates/{id}/policies/{policy}",
+    permission = Scoped(Certificates, Write),
+    audit = ("attachment", "create"),
     operation_id = "attachPolicy",
     tag = "certificates",
     params(AttachmentPath),
@@ -56,9 +58,11 @@ pub(crate) async fn attach(
 /// Detach a policy from a certificate.
 ///
 /// If no policy remains, the device has the default permissions of devices.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/certificates/{id}/policies/{policy}",
+    permission = Scoped(Certificates, Write),
+    audit = ("attachment", "delete"),
     operation_id = "detachPolicy",
     tag = "certificates",
     params(AttachmentPath),

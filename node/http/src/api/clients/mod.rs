@@ -19,6 +19,7 @@ use super::{
     Context,
     input::{ClientPath, Paging, Parameters, Segments},
     openapi::problems::{Always, OnOne},
+    routes::{Route, routes},
 };
 use crate::{
     audit::Change,
@@ -29,12 +30,18 @@ use crate::{
 
 const CLIENT: &str = "connected client";
 
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, get, subscriptions, kick]
+}
+
 /// List MQTT clients.
 ///
 /// Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/clients",
+    permission = Scoped(Clients, Read),
+    open_to_network,
     operation_id = "listClients",
     tag = "clients",
     params(("prefix" = Option<String>, Query, min_length = 1, max_length = 128, description = "Only clients whose ID starts with this text"), Paging),
@@ -101,9 +108,10 @@ async fn seek(
 }
 
 /// List the subscriptions of an MQTT client.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/clients/{id}/subscriptions",
+    permission = Device(Clients, Read),
     operation_id = "listClientSubscriptions",
     tag = "clients",
     params(ClientPath),
@@ -125,9 +133,11 @@ pub(super) async fn subscriptions(
 }
 
 /// Get an MQTT client.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/clients/{id}",
+    permission = Device(Clients, Read),
+    open_to_network,
     operation_id = "getClient",
     tag = "clients",
     params(ClientPath),
@@ -150,9 +160,12 @@ pub(super) async fn get(
 ///
 /// Umbel keeps the session unless you set `clean_session`, and publishes the will unless you set `prevent_will`. The client can
 /// reconnect.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/clients/{id}",
+    permission = Device(Clients, Delete),
+    audit = ("client", "disconnect"),
+    open_to_network,
     operation_id = "kickClient",
     tag = "clients",
     params(

@@ -176,7 +176,7 @@ fn protocol(level: u8) -> String {
 
 /// A page of clients.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Clients {
+pub(crate) struct Clients {
     /// The clients, sorted by ID.
     pub items: Vec<Client>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.

@@ -23,6 +23,7 @@ use super::{
     body::Shape,
     input::{Parameters, Segments},
     openapi::problems::{Always, OnChange},
+    routes::{Route, routes},
 };
 use crate::{
     audit::{Change, Streamed},
@@ -36,6 +37,24 @@ const TTL_SECONDS_MAX: u64 = 7 * 24 * 3600;
 const TTL_SECONDS_DEFAULT: u64 = 3600;
 /// From half a minute, in which a node restarts, to a month.
 const REPLACE_AFTER_SECONDS: RangeInclusive<u64> = 30..=30 * 24 * 3600;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        get,
+        nodes,
+        usage::get,
+        drain,
+        undrain,
+        remove,
+        shards,
+        transfer,
+        create_token,
+        rotate_gossip_key,
+        set_replace_after,
+        backup,
+        backup_with_keys
+    ]
+}
 
 /// The path of a node.
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -109,9 +128,12 @@ const fn default_ttl() -> u64 {
 }
 
 /// Get a summary of the cluster.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
     operation_id = "getCluster",
     tag = "cluster",
     responses((status = 200, description = "The cluster", body = Cluster), Always)
@@ -123,9 +145,12 @@ pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
 /// List nodes.
 ///
 /// Unhealthy nodes come first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster/nodes",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
     operation_id = "listNodes",
     tag = "cluster",
     responses((status = 200, description = "The nodes", body = Nodes), Always)
@@ -139,9 +164,12 @@ pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
 /// List shards.
 ///
 /// Unhealthy shards come first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster/shards",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
     operation_id = "listShards",
     tag = "cluster",
     responses((status = 200, description = "The shards", body = Shards), Always)
@@ -156,9 +184,12 @@ pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
 ///
 /// Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
 /// node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/nodes/{node}/drain",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "drain"),
+    open_to_network,
     operation_id = "drainNode",
     tag = "cluster",
     params(NodePath),
@@ -174,9 +205,12 @@ pub(super) async fn drain(
 }
 
 /// Return a drained node to service.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/nodes/{node}/undrain",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "undrain"),
+    open_to_network,
     operation_id = "undrainNode",
     tag = "cluster",
     params(NodePath),
@@ -205,9 +239,12 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
 /// Remove a drained node permanently.
 ///
 /// The node stays in the list until its replicas have moved to other nodes.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/nodes/{node}/remove",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "remove"),
+    open_to_network,
     operation_id = "removeNode",
     tag = "cluster",
     params(NodePath),
@@ -225,9 +262,12 @@ pub(super) async fn remove(
 }
 
 /// Transfer the ownership of a shard to another replica.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/shards/{shard}/transfer",
+    permission = Scoped(Cluster, Write),
+    audit = ("shard", "transfer"),
+    open_to_network,
     operation_id = "transferShard",
     tag = "cluster",
     params(ShardPath),
@@ -246,9 +286,11 @@ pub(super) async fn transfer(
 /// Create a join token.
 ///
 /// One new node can join with the token. Only this response contains it.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/tokens",
+    permission = Secrets,
+    audit = ("join-token", "create"),
     operation_id = "createJoinToken",
     tag = "cluster",
     request_body = TokenWanted,
@@ -274,9 +316,11 @@ pub(super) async fn create_token(
 ///
 /// All nodes receive the new key immediately, encrypt with it after 10 seconds, and reject the old key after 10 more. The
 /// rotation runs in the background. `gossip_key.rotating` in the cluster summary shows whether it is still running.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/gossip-key/rotate",
+    permission = Scoped(Cluster, Write),
+    audit = ("gossip-key", "rotate"),
     operation_id = "rotateGossipKey",
     tag = "cluster",
     request_body = Plain,
@@ -294,9 +338,11 @@ pub(super) async fn rotate_gossip_key(
 /// Set the delay before an unreachable node is replaced.
 ///
 /// After this delay, the node's replicas move to other nodes.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/replace-after",
+    permission = Scoped(Cluster, Write),
+    audit = ("replace-after", "change"),
     operation_id = "setReplaceAfter",
     tag = "cluster",
     request_body = Replacement,
@@ -324,9 +370,12 @@ pub(super) async fn set_replace_after(
 /// Download a backup of the cluster.
 ///
 /// `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster/backup",
+    // Audited although it is a read: a backup contains all data.
+    permission = Secrets,
+    audit = ("cluster", "backup"),
     operation_id = "backup",
     tag = "cluster",
     responses(
@@ -354,9 +403,11 @@ pub(super) struct Passphrase {
 /// Download a backup that can restore CA keys.
 ///
 /// The backup also contains the key that decrypts the CA keys, protected by a passphrase.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/cluster/backup",
+    permission = Secrets,
+    audit = ("cluster", "backup"),
     operation_id = "backupWithKeys",
     tag = "cluster",
     request_body = Passphrase,

@@ -12,9 +12,10 @@ use crate::{
 /// Get the CPU, memory, disk and message rates of each node.
 ///
 /// Each node takes a sample every 5 seconds and keeps one hour in memory. A restart clears its samples.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/cluster/usage",
+    permission = Scoped(Cluster, Read),
     operation_id = "getClusterUsage",
     tag = "cluster",
     params(("limit" = Option<usize>, Query, minimum = 1, maximum = 1000, description = "Only this many of the newest samples per node. Default: all")),

@@ -38,9 +38,10 @@ struct Which {
 ///
 /// Returns all tables as JSON, or one table as CSV. If the export cannot be completed, the server aborts the response. Claiming
 /// codes are included only if the caller has permission to change them.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/controller-metadata",
+    permission = Scoped(Devices, Read),
     operation_id = "exportControllerMetadata",
     tag = "controllers",
     params(Which),

@@ -78,9 +78,12 @@ struct RowCounts {
 /// Adds rows and replaces rows with the same ID. Other rows are kept. If any row is invalid, nothing changes, and `errors` names
 /// the table, row and column. The import is idempotent, so repeat it to complete an interrupted one. The limits are 20,000 rows
 /// and 8 MiB.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/controller-metadata",
+    permission = Scoped(Devices, Write),
+    audit = ("controller-metadata", "import"),
+    streamed_body,
     operation_id = "importControllerMetadata",
     tag = "controllers",
     params(How),

@@ -78,9 +78,10 @@ struct MetadataPage {
 /// List the rows of a metadata table.
 ///
 /// The rows of one controller or template stay on one page, so a page can have more than `limit` rows.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/controller-metadata/{table}",
+    permission = Scoped(Devices, Read),
     operation_id = "listMetadataRows",
     tag = "controllers",
     params(TablePath, Paging),
@@ -122,9 +123,10 @@ pub(super) async fn list(
 }
 
 /// Get a metadata row.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Read),
     operation_id = "getMetadataRow",
     tag = "controllers",
     params(RowPath),
@@ -144,9 +146,11 @@ pub(super) async fn get(
 /// Create or replace a metadata row.
 ///
 /// Omitted columns become null. All nodes use the row from the next frame on.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Write),
+    audit = ("controller-metadata", "change"),
     operation_id = "putMetadataRow",
     tag = "controllers",
     params(RowPath),
@@ -186,9 +190,11 @@ pub(super) async fn put(
 ///
 /// Also deletes the data points of a template, the connectors of a controller or the pins of a connector. Deleting a sensor
 /// clears its pins and removes it from the registry.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Delete),
+    audit = ("controller-metadata", "delete"),
     operation_id = "deleteMetadataRow",
     tag = "controllers",
     params(RowPath),

@@ -90,9 +90,10 @@ struct WiredDatapoint {
 /// Get the wiring of an F2 controller.
 ///
 /// Returns its connectors and pins, with the latest values of its sensors.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/wiring",
+    permission = Device(Devices, Read),
     operation_id = "getWiring",
     tag = "controllers",
     params(DevicePath),

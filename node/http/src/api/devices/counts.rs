@@ -56,9 +56,10 @@ struct By {
 }
 
 /// Count devices.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/count",
+    permission = Scoped(Devices, Read),
     operation_id = "countDevices",
     tag = "devices",
     params(Counting, Which),
@@ -77,9 +78,10 @@ pub(crate) async fn count(
 /// Count devices by the value of a field.
 ///
 /// The most frequent value comes first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/counts",
+    permission = Scoped(Devices, Read),
     operation_id = "countDevicesBy",
     tag = "devices",
     params(By, Which),

@@ -64,9 +64,11 @@ pub(crate) struct Acknowledged {
 ///
 /// A device can authenticate with its own certificate. A local caller on the node's machine can act as any device. Other callers
 /// can send heartbeats only for known devices.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/heartbeat",
+    permission = DeviceOrSelf(Devices, Write),
+    audit = ("device", "heartbeat"),
     operation_id = "sendHeartbeat",
     tag = "devices",
     params(DevicePath),

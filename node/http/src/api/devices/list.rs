@@ -44,9 +44,11 @@ struct ListOptions {
 /// List devices.
 ///
 /// Sorted by ID, unless `sort` is set. A page can have fewer than `limit` items and still have a `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices",
+    permission = Scoped(Devices, Read),
+    open_to_network,
     operation_id = "listDevices",
     tag = "devices",
     params(Which, Wanted, ListOptions, Paging),

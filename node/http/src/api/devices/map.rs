@@ -58,9 +58,10 @@ struct Viewport {
 /// Each cluster starts with six `i32` values in ten-millionths of a degree: the latitude and longitude of its centre, and the
 /// south, west, north and east bounds of its devices. Four `u32` device counts follow: never seen, online, stale and offline. The
 /// cluster ends with a `u8` ID length and the device ID. Only a cluster of one device has an ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/map",
+    permission = Scoped(Devices, Read),
     operation_id = "mapDevices",
     tag = "devices",
     params(Viewport, Wanted, Which),

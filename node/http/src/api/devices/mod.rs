@@ -38,6 +38,7 @@ use super::{
     Context, body,
     input::{DevicePath, Only, Parameters, Segments, Unless},
     openapi::problems::{OnDevice, OnWrite},
+    routes::{Route, routes},
     shadows,
     streams::model::latest_values,
 };
@@ -53,6 +54,22 @@ use crate::{
 /// How often a write begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
 
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list::list,
+        counts::count,
+        counts::counts,
+        get,
+        put,
+        patch,
+        delete,
+        map::get,
+        heartbeat::send,
+        quarantine::list,
+        quarantine::release
+    ]
+}
+
 /// Options for deleting a device.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -67,9 +84,11 @@ struct Leftovers {
 }
 
 /// Get a device and its presence.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Read),
+    open_to_network,
     operation_id = "getDevice",
     tag = "devices",
     params(DevicePath, Unless),
@@ -113,9 +132,12 @@ pub(super) async fn get(
 /// Create a device or replace its attributes.
 ///
 /// You can create a device before it first connects.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/devices/{id}",
+    permission = DeviceOrNew(Devices, Write),
+    audit = ("device", "change"),
+    open_to_network,
     operation_id = "putDevice",
     tag = "devices",
     params(
@@ -197,9 +219,12 @@ pub(super) async fn listed(
 /// Update the attributes of a device.
 ///
 /// The body is a JSON merge patch (RFC 7396): `null` removes a field, and an array replaces the whole array.
-#[utoipa::path(
+#[umbel_macros::route(
     patch,
     path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Write),
+    audit = ("device", "change"),
+    open_to_network,
     operation_id = "patchDevice",
     tag = "devices",
     params(
@@ -260,9 +285,12 @@ pub(super) async fn patch(
 /// Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
 /// registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
 /// deleted earlier. `retained=true` does the same for its retained messages.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Delete),
+    audit = ("device", "delete"),
+    open_to_network,
     operation_id = "deleteDevice",
     tag = "devices",
     params(

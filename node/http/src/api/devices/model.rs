@@ -68,7 +68,7 @@ pub(crate) fn presence(name: &str) -> Option<Presence> {
 
 /// A device and its presence.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
-pub struct Device {
+pub(crate) struct Device {
     /// The device ID.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub id: String,
@@ -187,7 +187,7 @@ impl From<&DeviceView> for Device {
 
 /// The last HTTP heartbeat of a device.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct LastHeartbeat {
+pub(crate) struct LastHeartbeat {
     /// The time of receipt.
     pub at: Moment,
     /// The body of the heartbeat. Numbers keep their full precision.
@@ -212,7 +212,7 @@ impl PartialEq for LastHeartbeat {
 
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct LastError {
+pub(crate) struct LastError {
     /// The timestamp.
     pub at: Moment,
     /// The error message.
@@ -232,7 +232,7 @@ impl From<&device::LastError> for LastError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(clippy::struct_field_names, reason = "the member is called so")]
 #[schema(as = ConfigurationProgress)]
-pub struct Following {
+pub(crate) struct Following {
     /// Number of devices that report their desired configuration.
     pub following: u64,
     /// Number of devices that have been or will be sent their configuration, and have not reported it yet.
@@ -249,7 +249,7 @@ pub struct Following {
 
 /// A device that does not receive its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct StuckDevice {
+pub(crate) struct StuckDevice {
     /// The device ID.
     pub id: String,
     /// The reason.
@@ -271,7 +271,7 @@ impl From<&ConfigurationProgress> for Following {
 
 /// A page of devices.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Devices {
+pub(crate) struct Devices {
     /// The devices, in the requested order.
     pub items: Vec<Device>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -282,7 +282,7 @@ pub struct Devices {
 /// The writable fields of a device. PATCH merges them (RFC 7396: `null` removes a field). PUT removes omitted fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Registration {
+pub(crate) struct Registration {
     /// The device type, such as `camera` or `controller`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = fact)]
@@ -385,7 +385,7 @@ fn entries(names: &str, bytes_max: usize) -> Object {
 
 /// A device that is quarantined because its actor failed too often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Quarantined {
+pub(crate) struct Quarantined {
     /// The device ID.
     pub id: String,
     /// A description of the failure.
@@ -406,7 +406,7 @@ impl From<umbel_actors::Quarantined> for Quarantined {
 
 /// All quarantined devices.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Quarantine {
+pub(crate) struct Quarantine {
     /// The devices, sorted by ID.
     pub items: Vec<Quarantined>,
 }

@@ -23,9 +23,11 @@ const QUARANTINED: &str = "quarantined device";
 /// List quarantined devices with the reasons.
 ///
 /// Quarantine is rare, and is caused by a bug in Umbel.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/quarantine",
+    permission = Scoped(Devices, Read),
+    open_to_network,
     operation_id = "listQuarantine",
     tag = "operation",
     responses((status = 200, description = "The devices", body = Quarantine), Always)
@@ -44,9 +46,12 @@ pub(crate) async fn list(
 /// Release a device from quarantine.
 ///
 /// The next request for the device restarts its actor.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/quarantine/{id}",
+    permission = Device(Devices, Write),
+    audit = ("device", "release"),
+    open_to_network,
     operation_id = "releaseFromQuarantine",
     tag = "operation",
     params(ClientPath),

@@ -160,9 +160,11 @@ pub(super) async fn check_rights(
 }
 
 /// Publish an MQTT message.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/messages",
+    permission = Scoped(Clients, Write),
+    audit = ("message", "publish"),
     operation_id = "publishMessage",
     tag = "clients",
     request_body = NewMessage,
@@ -270,9 +272,11 @@ async fn scoped_author(
 ///
 /// Sends retained messages first, then live messages at QoS 0. Messages beyond 200 per second are only counted, in a `skipped`
 /// event. The stream ends when the caller loses permission to read it.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/messages",
+    // Message payloads are otherwise visible only to clients, so read permission is not enough.
+    permission = Scoped(Clients, Write),
     operation_id = "watchMessages",
     tag = "clients",
     params(("filter" = String, Query, description = "An MQTT topic filter", min_length = 1, example = "umbel/devices/+/telemetry")),
@@ -388,9 +392,11 @@ impl Paced {
 /// List retained messages.
 ///
 /// Requires permission for all devices.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/retained",
+    // Message payloads are otherwise visible only to clients, so read permission is not enough.
+    permission = Scoped(Clients, Write),
     operation_id = "listRetainedMessages",
     tag = "clients",
     params(Paging),

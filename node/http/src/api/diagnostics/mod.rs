@@ -84,9 +84,10 @@ struct SlowConsumer {
 }
 
 /// List the sessions with the longest message queues.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/slow-consumers",
+    permission = Scoped(Clients, Read),
     operation_id = "listSlowConsumers",
     tag = "clients",
     responses((status = 200, description = "The sessions", body = SlowConsumers), Always)

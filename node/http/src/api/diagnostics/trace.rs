@@ -106,9 +106,11 @@ enum TraceEvent {
 /// Start a trace of a device.
 ///
 /// Replaces the previous trace. The device does not have to be registered, so you can trace one that is always rejected.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/trace",
+    permission = Device(Clients, Write),
+    audit = ("trace", "start"),
     operation_id = "startTrace",
     tag = "clients",
     params(DevicePath),
@@ -160,9 +162,11 @@ pub(super) async fn start(
 }
 
 /// Get the trace of a device.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/trace",
+    // Message payloads are otherwise visible only to clients, so read permission is not enough.
+    permission = Device(Clients, Write),
     operation_id = "readTrace",
     tag = "clients",
     params(DevicePath, ("cursor" = Option<String>, Query, description = "The `cursor` of the previous response")),
@@ -204,9 +208,11 @@ pub(super) async fn read(
 /// Stop a trace early.
 ///
 /// The recorded entries remain readable.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/trace",
+    permission = Device(Clients, Write),
+    audit = ("trace", "stop"),
     operation_id = "stopTrace",
     tag = "clients",
     params(DevicePath),

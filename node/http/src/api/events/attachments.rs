@@ -57,9 +57,10 @@ struct Attached {
 ///
 /// Any node can serve it. Supports `Range` requests. Content that a browser could execute is served as
 /// `application/octet-stream`.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    permission = Device(Events, Read),
     operation_id = "getAttachment",
     tag = "events",
     params(AttachmentPath),
@@ -85,9 +86,12 @@ pub(super) async fn get(
 /// Upload an attachment.
 ///
 /// The attachment can arrive before its event. An existing attachment with the same name is not replaced.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    permission = DeviceOrSelf(Events, Write),
+    audit = ("attachment", "change"),
+    streamed_body,
     operation_id = "putAttachment",
     tag = "events",
     params(AttachmentPath),

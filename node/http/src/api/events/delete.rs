@@ -101,9 +101,11 @@ async fn delete(
 }
 
 /// Delete an event and its attachments.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/events/{event}",
+    permission = Device(Events, Delete),
+    audit = ("event", "delete"),
     operation_id = "deleteDeviceEvent",
     tag = "events",
     params(EventPath),
@@ -133,9 +135,11 @@ fn about(person: PersonId, scope: &Scope) -> Filter {
 /// Delete the events of a person.
 ///
 /// Deletes the events and their attachments on all devices in the caller's device scope.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/persons/{person}/events",
+    permission = Scoped(Events, Delete),
+    audit = ("person", "purge"),
     operation_id = "deleteEventsOfPerson",
     tag = "events",
     params(PersonPath, Trial),
@@ -161,9 +165,11 @@ pub(super) async fn events_of_person(
 ///
 /// Deletes the events with their attachments, and removes the person from every enrollment list. Devices remove the face at their
 /// next sync. Also requires permission to delete `enrollments`.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/persons/{person}",
+    permission = Scoped(Events, Delete),
+    audit = ("person", "delete"),
     operation_id = "deletePerson",
     tag = "events",
     params(PersonPath, Trial),

@@ -127,9 +127,10 @@ async fn latest(
 /// List the events of all devices.
 ///
 /// Newest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/device-events",
+    permission = Scoped(Events, Read),
     operation_id = "listDeviceEvents",
     tag = "events",
     params(Whose, Which, Wanted, Paging),
@@ -152,9 +153,10 @@ pub(super) async fn of_fleet(
 }
 
 /// List the events of a device.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/events",
+    permission = Device(Events, Read),
     operation_id = "listEventsOfDevice",
     tag = "events",
     params(DevicePath, Which, Order, Paging),
@@ -196,9 +198,10 @@ pub(super) async fn of_device(
 }
 
 /// Get an event.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/events/{event}",
+    permission = Device(Events, Read),
     operation_id = "getDeviceEvent",
     tag = "events",
     params(EventPath),
@@ -213,9 +216,10 @@ pub(super) async fn get(
 }
 
 /// Count the recent events of a device.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/event-count",
+    permission = Device(Events, Read),
     operation_id = "countEventsOfDevice",
     tag = "events",
     params(DevicePath, Since),

@@ -126,9 +126,12 @@ fn read(event: Value) -> Incoming {
 ///
 /// Responds after the events are replicated. You can safely retry after 429, 503 or 504. A device can authenticate with its own
 /// certificate.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/events",
+    permission = DeviceOrSelf(Events, Write),
+    audit = ("event", "create"),
+    streamed_body,
     operation_id = "postDeviceEvents",
     tag = "events",
     params(DevicePath),

@@ -7,7 +7,7 @@ pub(super) mod paths;
 mod post;
 pub(super) mod wire;
 
-use axum::{Router, http::HeaderMap, routing};
+use axum::http::{HeaderMap, Method};
 use umbel_actors::DeviceView;
 use umbel_core::{
     access::{Area, Reach, Verb},
@@ -21,17 +21,22 @@ use super::{
 use crate::{
     auth::{Asker, Principal, Scope},
     problem::{Kind, Problem},
+    server::policy::{Permission, RoutePolicy},
 };
 
 const DEVICE_ID: &str = "x-device-id";
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![post::batch, post::media]
-}
-
-/// What is only another way to say something that the API describes.
-pub(super) fn undescribed() -> Router<Context> {
-    Router::new().route(paths::HEARTBEAT, routing::post(heartbeat::send))
+    let mut all = routes![post::batch, post::media];
+    // An alias of a documented route. A header or the body names the device.
+    let policy = RoutePolicy::new(Permission::InHandler).audit(("device", "heartbeat"));
+    all.push(Route::undocumented(
+        Method::POST,
+        paths::HEARTBEAT,
+        heartbeat::send,
+        policy,
+    ));
+    all
 }
 
 /// Somebody who may speak for some devices: one with its certificate, or whoever has a right.

@@ -105,9 +105,13 @@ struct FaceFileTaken {
 /// Submit events from a face-recognition device.
 ///
 /// The events can include pictures. The limit is 3 MiB. Also available as `/data/events` and `/events`.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/events",
+    // A header or the body names the device.
+    permission = InHandler,
+    audit = ("event", "create"),
+    streamed_body,
     operation_id = "postFaceEvents",
     tag = "events",
     params(Sender),
@@ -132,9 +136,12 @@ pub(super) async fn batch(
 ///
 /// The file can arrive before or after its event. Send it inside a message, or as the raw body with the content type `image/jpeg`
 /// or `video/mp4`. Also available as `/v1/images`, `/data/events/video` and `/media`.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/events/media",
+    permission = InHandler,
+    audit = ("attachment", "create"),
+    streamed_body,
     operation_id = "postFaceMedia",
     tag = "events",
     params(Sender, Belonging),

@@ -58,9 +58,10 @@ struct Subject {
 ///
 /// Sends at most one digest per second, and one every five seconds if nothing changes. The cost does not depend on the rate of
 /// changes. Reload your data after an interruption. The stream ends when the caller loses permission to read it.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/events/digest",
+    permission = Scoped(Devices, Read),
     operation_id = "streamDigests",
     tag = "devices",
     params(Subject),

@@ -20,7 +20,12 @@ use tokio::sync::watch;
 use umbel_core::access::Area;
 
 use self::model::{CHANGES, Event};
-use super::{Context, input::Parameters, openapi::problems::Always};
+use super::{
+    Context,
+    input::Parameters,
+    openapi::problems::Always,
+    routes::{Route, routes},
+};
 use crate::{
     auth::{Principal, Reader},
     metrics as names,
@@ -36,6 +41,10 @@ mod visibility;
 const LAST_EVENT_ID: &str = "last-event-id";
 /// How long a reader waits before it connects again.
 const RETRY: Duration = Duration::from_secs(3);
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![stream, digest::stream]
+}
 
 /// Event filters.
 #[derive(utoipa::IntoParams)]
@@ -63,9 +72,11 @@ struct Wanted {
 ///
 /// Each event is named after the kind of change. A `lagged` event marks lost events. The stream ends when the caller loses
 /// permission to read it.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/events",
+    permission = Scoped(Devices, Read),
+    open_to_network,
     operation_id = "streamEvents",
     tag = "devices",
     params(

@@ -149,7 +149,7 @@ pub enum Change {
 }
 
 /// The names of [`Change`].
-pub const CHANGES: [&str; 9] = [
+pub(crate) const CHANGES: [&str; 9] = [
     "presence",
     "shadow",
     "attributes",

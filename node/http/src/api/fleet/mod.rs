@@ -17,7 +17,11 @@ use umbel_core::query::Query;
 
 use self::model::{FleetSummary, PlaceCounts, StateCounts};
 use super::{
-    Context, devices::count_model::DeviceCounts, input::Parameters, openapi::problems::Always,
+    Context,
+    devices::count_model::DeviceCounts,
+    input::Parameters,
+    openapi::problems::Always,
+    routes::{Route, routes},
 };
 use crate::{auth::Scope, port::Backend, problem::Problem};
 
@@ -30,6 +34,10 @@ use cache::Cache;
 const PLACES_MAX: usize = 1000;
 const REASONS_MAX: usize = 20;
 const DOWN: &str = "state:(offline OR stale) maintenance:false";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![get]
+}
 
 /// Which devices a number of [`StateCounts`] is of, and that number.
 type Class = (&'static str, fn(&mut StateCounts) -> &mut u64);
@@ -68,9 +76,10 @@ impl Summaries {
 /// Count devices by state.
 ///
 /// Returns totals and counts per site and region. The counts are up to two seconds old.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/fleet",
+    permission = Scoped(Devices, Read),
     operation_id = "getFleet",
     tag = "devices",
     responses((status = 200, description = "The device counts", body = FleetSummary), Always)

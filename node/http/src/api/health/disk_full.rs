@@ -12,7 +12,7 @@ use crate::{
     limits::Limits,
     port::Check,
     problem::{Kind, Problem},
-    server::{Role, layers},
+    server::{Role, layers, policy::PolicyTable},
 };
 
 /// The probes of a node that has nothing else to show yet. Whoever asks for more is told that its disk is full, and what
@@ -40,5 +40,5 @@ pub fn waiting_router(
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/{*path}", any(refuse));
-    layers::around(router, Role::Api, limits)
+    layers::around(router, PolicyTable::default(), Role::Api, limits)
 }

@@ -12,19 +12,31 @@ use axum::{
 };
 
 use self::model::{CheckResult, Readiness};
-use super::{Context, input::Parameters, openapi::problems::Always};
+use super::{
+    Context,
+    input::Parameters,
+    openapi::problems::Always,
+    routes::{Route, routes},
+};
 use crate::{
     auth::Scope,
     port::{Backend, Check},
     problem::Problem,
 };
 
+pub(super) fn routes() -> Vec<Route> {
+    routes![livez, readyz, metrics]
+}
+
 /// Check that the process is alive.
 ///
 /// The check has no dependencies, so a slow disk never causes a node to be killed.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/livez",
+    permission = Public,
+    open_to_network,
+    diagnostic,
     operation_id = "livez",
     tag = "operation",
     responses((status = 200, description = "The process is alive", body = String, content_type = "text/plain"), Always)
@@ -46,9 +58,12 @@ struct Detail {
 /// Check that the node is ready to serve.
 ///
 /// Lists the failing checks, or all checks with `?verbose`.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/readyz",
+    permission = Public,
+    open_to_network,
+    diagnostic,
     operation_id = "readyz",
     tag = "operation",
     params(Detail),
@@ -115,9 +130,12 @@ pub(super) fn report(checks: Vec<Check>, warnings: Vec<String>) -> Response {
 }
 
 /// Get the node's metrics in the Prometheus text format.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/metrics",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
     operation_id = "metrics",
     tag = "operation",
     responses((status = 200, description = "All metrics", body = String, content_type = "text/plain"), Always)

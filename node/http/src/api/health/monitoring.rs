@@ -9,7 +9,7 @@ use crate::{
     api::input::Parameters,
     limits::Limits,
     port::Backend,
-    server::{Role, layers},
+    server::{Role, layers, policy::PolicyTable},
 };
 
 /// Serves `/livez`, `/readyz` and `/metrics`, and nothing else. `/readyz` fails once `stop` is true.
@@ -28,5 +28,5 @@ pub fn monitoring_router(
         .route("/livez", get(super::livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics));
-    layers::around(router, Role::Monitoring, limits)
+    layers::around(router, PolicyTable::default(), Role::Monitoring, limits)
 }

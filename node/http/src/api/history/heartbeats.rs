@@ -30,9 +30,10 @@ use crate::{
 /// List the heartbeats of a device with their metrics, status and errors.
 ///
 /// Oldest first. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/heartbeats",
+    permission = Device(Devices, Read),
     operation_id = "listHeartbeats",
     tag = "history",
     params(DevicePath, During, Cursor),
@@ -85,9 +86,10 @@ pub(super) async fn list(
 ///
 /// Each day has the number of heartbeats and the average, minimum and maximum of each metric. The default range is the last 30
 /// days.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/heartbeats/daily",
+    permission = Device(Devices, Read),
     operation_id = "listHeartbeatDays",
     tag = "history",
     params(DevicePath, During),

@@ -56,9 +56,10 @@ struct Was {
 /// Get the presence of a device at a given time.
 ///
 /// Returns the state, its reason and when it began.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/presence",
+    permission = Device(Devices, Read),
     operation_id = "getPastPresence",
     tag = "history",
     params(DevicePath, At),
@@ -95,9 +96,10 @@ pub(super) async fn of_device(
 ///
 /// Lists the devices that exist now and also existed then, sorted by ID. A page can have fewer than `limit` items and still have
 /// a `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/presence",
+    permission = Scoped(Devices, Read),
     operation_id = "listPastPresence",
     tag = "history",
     params(At, Was, Which, Wanted, Paging),
@@ -162,9 +164,10 @@ pub(super) async fn of_fleet(
 /// Count offline devices over time.
 ///
 /// Also counts how often devices went offline and came back. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/outages",
+    permission = Scoped(Devices, Read),
     operation_id = "getOutages",
     tag = "history",
     params(Which, Wanted, During, Steps),

@@ -45,9 +45,10 @@ struct Named {
 ///
 /// History remains after a device is deleted. A caller with a device scope cannot see the history of an earlier device with the
 /// same ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/history",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceHistory",
     tag = "history",
     params(DevicePath, Named, During, Steps, Cursor),
@@ -107,9 +108,10 @@ pub(super) async fn of_device(
 ///
 /// Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
 /// hours in at most 500 steps.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history",
+    permission = Scoped(Devices, Read),
     operation_id = "getFleetHistory",
     tag = "history",
     params(Named, Which, Wanted, During, Steps),
@@ -150,9 +152,10 @@ pub(super) async fn of_fleet(
 /// List the metrics in the history of a device.
 ///
 /// The default range is the last 7 days.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/history/metrics",
+    permission = Device(Devices, Read),
     operation_id = "listDeviceHistoryMetrics",
     tag = "history",
     params(DevicePath, During),
@@ -177,9 +180,10 @@ pub(super) async fn metrics_of_device(
 /// List the metrics in the history of several devices.
 ///
 /// Covers the first 1,000 devices that match the filter. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/metrics",
+    permission = Scoped(Devices, Read),
     operation_id = "listFleetHistoryMetrics",
     tag = "history",
     params(Which, Wanted, During),

@@ -59,9 +59,10 @@ impl Place {
 ///
 /// Lists presence changes with their reasons, configurations, commands, rollouts, errors, registry changes and stream events,
 /// newest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/timeline",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceTimeline",
     tag = "history",
     params(DevicePath, Kinds, During, Paging),

@@ -85,9 +85,10 @@ struct EnrollmentsChanged {
 /// List the entries of an enrollment list.
 ///
 /// Sorted by ID. The content of the entries is omitted.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/enrollments",
+    permission = Scoped(Enrollments, Read),
     operation_id = "listEnrollments",
     tag = "enrollments",
     params(SitePath, WhichList, Paging),
@@ -125,9 +126,11 @@ pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Respo
 }
 
 /// Change several enrollment entries atomically.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/sites/{name}/enrollments",
+    permission = Scoped(Enrollments, Write),
+    audit = ("enrollment", "change"),
     operation_id = "changeEnrollments",
     tag = "enrollments",
     params(SitePath, WhichList),
@@ -185,9 +188,10 @@ pub(super) async fn change(
 }
 
 /// Get an enrollment entry with its content.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Read),
     operation_id = "getEnrollment",
     tag = "enrollments",
     params(SitePath, EntryPath, WhichList),
@@ -211,9 +215,11 @@ pub(super) async fn get(
 /// Add or replace an enrollment entry.
 ///
 /// Idempotent.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Write),
+    audit = ("enrollment", "change"),
     operation_id = "putEnrollment",
     tag = "enrollments",
     params(SitePath, EntryPath, WhichList),
@@ -253,9 +259,11 @@ pub(super) async fn put(
 /// Remove an enrollment entry.
 ///
 /// Devices remove it at their next sync.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Delete),
+    audit = ("enrollment", "delete"),
     operation_id = "deleteEnrollment",
     tag = "enrollments",
     params(SitePath, EntryPath, WhichList),

@@ -64,9 +64,11 @@ struct Notified {
 /// Publish an enrollment entry again.
 ///
 /// Gives the entry a new version at every site that has it, and asks the devices there to sync.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/enrollments/publish",
+    permission = Scoped(Enrollments, Write),
+    audit = ("enrollment", "publish"),
     operation_id = "publishEnrollment",
     tag = "enrollments",
     params(WhichList),

@@ -107,9 +107,10 @@ async fn own_version(
 /// Get the enrollment sync status of a device.
 ///
 /// Includes the changes to its site's list that the device has not received.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/enrollment-status",
+    permission = DeviceOrSelf(Enrollments, Read),
     operation_id = "getDeviceEnrollmentStatus",
     tag = "enrollments",
     params(DevicePath, WhichList),
@@ -152,9 +153,10 @@ pub(super) async fn of_device(
 }
 
 /// List the enrollment sync status of the devices of a site.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/enrollment-status",
+    permission = Scoped(Enrollments, Read),
     operation_id = "listEnrollmentStatus",
     tag = "enrollments",
     params(SitePath, WhichList, Paging),

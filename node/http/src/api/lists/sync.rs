@@ -71,9 +71,11 @@ struct EnrollmentSync {
 ///
 /// Returns the changes to its site's list that the device does not have. Umbel records every request as the device's last sync,
 /// regardless of the caller.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/enrollments/sync",
+    // The query names the device.
+    permission = InHandler,
     operation_id = "syncEnrollments",
     tag = "enrollments",
     params(Having, WhichList),

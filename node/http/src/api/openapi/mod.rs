@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use utoipa::OpenApi;
 
 use self::security::Proofs;
-use super::{catalog, faces, routes::Route};
+use super::{catalog, faces, routes::Description};
 use crate::problem::{Kind, Problem, ProblemBody};
 
 #[derive(OpenApi)]
@@ -62,16 +62,16 @@ pub(super) async fn get() -> Response {
 }
 
 /// Builds the document from the route table.
-pub(crate) fn openapi() -> Value {
+fn openapi() -> Value {
     let mut document = json(&Header::openapi());
     for route in super::table() {
-        let (operation, schemas) = describe(&route);
+        let Some(description) = &route.description else {
+            continue;
+        };
+        let (operation, schemas) = describe(description, route.kind);
         object(&mut document, ["components", "schemas"]).extend(schemas);
         let methods = object(&mut document, ["paths", &route.path]);
-        for method in route.methods.iter().map(json) {
-            let method = method.as_str().expect("a method is a string");
-            methods.insert(method.to_owned(), operation.clone());
-        }
+        methods.insert(route.method.as_str().to_ascii_lowercase(), operation);
     }
     let schemas = document.pointer_mut("/components/schemas");
     catalog::form_hints::add(schemas.expect("the header has schemas"));
@@ -79,19 +79,22 @@ pub(crate) fn openapi() -> Value {
 }
 
 /// Returns a route's operation and the named schemas that it refers to.
-fn describe(route: &Route) -> (Value, Vec<(String, Value)>) {
+fn describe(
+    route: &Description,
+    kind: Option<umbel_core::catalog::Kind>,
+) -> (Value, Vec<(String, Value)>) {
     let mut operation = (route.operation)();
-    let tags = route.tags.iter().map(|tag| (*tag).to_owned());
+    let tags = (route.tags)().into_iter().map(str::to_owned);
     operation.tags.get_or_insert_default().extend(tags);
     let mut schemas = Vec::new();
     (route.schemas)(&mut schemas);
     let mut description = json(&(operation, schemas));
-    if let Some(kind) = route.kind {
+    if let Some(kind) = kind {
         description = catalog::kinds::specialize(&description, kind);
     }
     let (operation, mut schemas): (Value, Vec<_>) =
         serde_json::from_value(description).expect("the pair that was just serialized");
-    let spec = route.kind.into_iter().flat_map(catalog::kinds::spec);
+    let spec = kind.into_iter().flat_map(catalog::kinds::spec);
     schemas.extend(spec.map(|(name, schema)| (name, json(&schema))));
     (operation, schemas)
 }

@@ -85,9 +85,11 @@ struct ProfileTried {
 /// Test a profile with a message.
 ///
 /// You can test a built-in profile without applying it. Nothing is published or stored.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/profiles/{name}/test",
+    permission = Scoped(Catalog(Kind::Profile), Read),
+    audit = ("profile", "test"),
     operation_id = "testProfile",
     tag = "catalog",
     params(ProfilePath),
@@ -199,9 +201,10 @@ impl ProfileCommand {
 }
 
 /// Get the profile of a device and its commands.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/profile",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceProfile",
     tag = "devices",
     params(DevicePath),

@@ -35,9 +35,11 @@ struct CsvRow {
 /// Split a CSV file into rows.
 ///
 /// Detects the delimiter and the encoding: UTF-8, UTF-16 or Windows-1252. The limit is 256 KiB. Nothing is stored.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/csv-preview",
+    permission = Scoped(Devices, Write),
+    audit = ("csv-preview", "create"),
     operation_id = "previewCsv",
     tag = "devices",
     request_body(description = "The file. Its content type is ignored", content = String, content_type = "text/plain", example = "id,site\ndoor-7,hq"),

@@ -107,9 +107,11 @@ pub(crate) struct Outlook {
 /// Test a provisioning template.
 ///
 /// Returns the device that these parameters would produce, or all reasons for rejecting it. Creates nothing.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/templates/{name}/test",
+    permission = Scoped(Catalog(Kind::Template), Read),
+    audit = ("template", "test"),
     operation_id = "testTemplate",
     tag = "devices",
     params(TemplatePath),

@@ -4,11 +4,9 @@
 //! content type, and base64 in lines.
 
 use axum::{
-    Router,
     extract::{Path, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
     response::{IntoResponse, Response},
-    routing::{get, post},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -23,24 +21,33 @@ use umbel_pki::{SigningRequest, certificates_only};
 
 use super::{Paper, Wish, attempt::Visit, claim::Declined, enrol, signers};
 use crate::{
-    api::Context,
+    api::{Context, routes::Route},
     auth::{self, Scope},
+    enrolment::Door,
     problem::{Kind, Problem},
+    server::policy::{AuditRule, Permission, RoutePolicy},
 };
 
 /// Characters of a line: `openssl base64 -d` reads nothing from a longer one.
 const LINE: usize = 64;
 
 /// The routes, for a listener with TLS.
-pub(crate) fn routes() -> Router<Context> {
-    let all = Router::new()
-        .route("/cacerts", get(authorities))
-        .route("/csrattrs", get(async || StatusCode::NO_CONTENT))
-        .route("/simpleenroll", post(sign))
-        .route("/simplereenroll", post(sign));
-    Router::new()
-        .nest("/.well-known/est", all.clone())
-        .nest("/.well-known/est/{label}", all)
+pub(crate) fn routes() -> Vec<Route> {
+    // The handlers validate credentials themselves.
+    let read = RoutePolicy::new(Permission::Public);
+    let write = read.audit(AuditRule::Provisioning(Door::Est));
+    let routes = |prefix| {
+        let path = |operation| format!("{prefix}/{operation}");
+        let no_attributes = async || StatusCode::NO_CONTENT;
+        [
+            Route::undocumented(Method::GET, &path("cacerts"), authorities, read),
+            Route::undocumented(Method::GET, &path("csrattrs"), no_attributes, read),
+            Route::undocumented(Method::POST, &path("simpleenroll"), sign, write),
+            Route::undocumented(Method::POST, &path("simplereenroll"), sign, write),
+        ]
+    };
+    let prefixes = ["/.well-known/est", "/.well-known/est/{label}"];
+    prefixes.into_iter().flat_map(routes).collect()
 }
 
 /// Whom devices are to trust.

@@ -104,9 +104,11 @@ impl MqttEndpoint {
 /// Issue a certificate for an existing device.
 ///
 /// The certificate is valid for one year. Earlier certificates of the device stay valid. The catalog must have a CA with its key.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/certificates",
+    permission = Device(Devices, Write),
+    audit = AuditRule::Provisioning(Door::Register),
     operation_id = "issueDeviceCertificate",
     tag = "certificates",
     params(DevicePath),

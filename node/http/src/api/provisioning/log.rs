@@ -20,9 +20,10 @@ use crate::{
 ///
 /// Each entry has the requester, the provisioning method and the reason for a rejection. Newest first. A caller with a device
 /// scope sees only the entries of those devices.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/provisioning/log",
+    permission = Scoped(Certificates, Read),
     operation_id = "listProvisioningLog",
     tag = "certificates",
     params(Which, Paging),

@@ -32,7 +32,10 @@ use umbel_core::{
 use umbel_pki::{RequestError, SigningRequest};
 
 use self::renewal::{before, own_key};
-use super::devices;
+use super::{
+    devices,
+    routes::{Route, routes},
+};
 use crate::{
     enrolment::{Certificate, Enrolment, Fresh, Order, Unsigned, Waiting},
     grants::Grantor,
@@ -45,6 +48,16 @@ const ATTEMPTS: usize = 3;
 /// How often it is tried to write down that a device has enrolled, and the wait between.
 const NOTES: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        register::register,
+        issue::issue,
+        csv_preview::preview,
+        log::list,
+        dry_run::attempt
+    ]
+}
 
 /// What lets somebody have a certificate for a device.
 enum Proof {

@@ -111,9 +111,11 @@ pub(crate) struct Endpoints {
 ///
 /// A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
 /// certificate can renew it any number of times.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/register",
+    permission = Provisioning,
+    audit = AuditRule::Provisioning(Door::Register),
     operation_id = "registerDevice",
     tag = "devices",
     request_body = Newcomer,

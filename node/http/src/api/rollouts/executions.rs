@@ -32,7 +32,6 @@ use crate::{
         cluster::Plain,
         input::{DevicePath, Paging, Parameters, Segments},
         openapi::problems::{OnChange, OnOne},
-        routes::{Route, routes},
     },
     audit::Change,
     auth::Principal,
@@ -41,10 +40,6 @@ use crate::{
 
 /// `expires` and `timeout` of a command that names none.
 const USUAL_LIMIT: Duration = Duration::from_hours(1);
-
-pub(crate) fn routes() -> Vec<Route> {
-    routes![commands, send, get, cancel, of_rollouts]
-}
 
 /// Execution filters.
 #[derive(utoipa::IntoParams)]
@@ -59,7 +54,7 @@ pub(crate) struct ByStatus {
 /// The path of a command.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Path)]
-struct CommandPath {
+pub(super) struct CommandPath {
     /// The device ID.
     #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
     id: DeviceId,
@@ -71,9 +66,11 @@ struct CommandPath {
 /// Send a command to a device.
 ///
 /// If the device is offline, Umbel sends the command when it connects.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/commands",
+    permission = Device(Devices, Write),
+    audit = ("execution", "create"),
     operation_id = "sendCommand",
     tag = "rollouts",
     params(DevicePath),
@@ -84,7 +81,7 @@ struct CommandPath {
         OnChange
     )
 )]
-async fn send(
+pub(super) async fn send(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     Segments(DevicePath { id: device }): Segments<DevicePath>,
@@ -157,15 +154,16 @@ fn limit(member: &str, text: Option<&str>) -> Result<Duration, Problem> {
 /// List the commands sent to a device.
 ///
 /// Sorted by ID. Commands from rollouts are not included. Commands are kept for seven days.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/commands",
+    permission = Device(Devices, Read),
     operation_id = "listDeviceCommands",
     tag = "rollouts",
     params(DevicePath, ByStatus, Paging),
     responses((status = 200, description = "A page of executions", body = Executions), OnOne)
 )]
-async fn commands(
+pub(super) async fn commands(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
@@ -182,15 +180,16 @@ async fn commands(
 /// List the rollout executions of a device.
 ///
 /// Oldest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/executions",
+    permission = Device(Devices, Read),
     operation_id = "listDeviceExecutions",
     tag = "rollouts",
     params(DevicePath, ByStatus, Paging),
     responses((status = 200, description = "A page of executions", body = Executions), OnOne)
 )]
-async fn of_rollouts(
+pub(super) async fn of_rollouts(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
@@ -205,15 +204,16 @@ async fn of_rollouts(
 }
 
 /// Get the execution of a command.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/commands/{execution}",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceCommand",
     tag = "rollouts",
     params(CommandPath),
     responses((status = 200, description = "The execution", body = Execution), OnOne)
 )]
-async fn get(
+pub(super) async fn get(
     State(context): State<Context>,
     Segments(CommandPath { id, execution }): Segments<CommandPath>,
 ) -> Result<Json<Execution>, Problem> {
@@ -223,16 +223,18 @@ async fn get(
 /// Cancel a command.
 ///
 /// Umbel does not notify a device that has already received the command.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/commands/{execution}/cancel",
+    permission = Device(Devices, Write),
+    audit = ("execution", "cancel"),
     operation_id = "cancelDeviceCommand",
     tag = "rollouts",
     params(CommandPath),
     request_body = Plain,
     responses((status = 200, description = "The execution", body = Execution), OnChange)
 )]
-async fn cancel(
+pub(super) async fn cancel(
     State(context): State<Context>,
     Segments(CommandPath { id, execution }): Segments<CommandPath>,
     Shape(Plain {}): Shape<Plain>,

@@ -46,14 +46,20 @@ pub(super) fn routes() -> Vec<Route> {
         resume,
         advance,
         abort,
-        rollback
+        rollback,
+        executions::commands,
+        executions::send,
+        executions::get,
+        executions::cancel,
+        executions::of_rollouts
     ]
 }
 
 /// Get the status of a rollout.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/rollouts/{name}/status",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
     operation_id = "getRolloutStatus",
     tag = "rollouts",
     params(ResourcePath),
@@ -81,9 +87,10 @@ async fn status(
 /// List the executions of a rollout.
 ///
 /// Sorted by device ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/rollouts/{name}/executions",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
     operation_id = "listRolloutExecutions",
     tag = "rollouts",
     params(ResourcePath, ByStatus, Paging),
@@ -104,9 +111,11 @@ async fn list(
 macro_rules! order {
     ($(#[$doc:meta])* $handler:ident, $path:literal, $id:literal, $order:expr) => {
         $(#[$doc])*
-        #[utoipa::path(
+        #[umbel_macros::route(
             post,
             path = $path,
+            permission = Scoped(Catalog(Kind::Rollout), Write),
+            audit = ("rollout", stringify!($handler)),
             operation_id = $id,
             tag = "rollouts",
             params(ResourcePath),

@@ -48,9 +48,10 @@ pub(super) struct RolloutStatuses {
 /// List the statuses of rollouts.
 ///
 /// By default, the list has only unfinished rollouts.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/rollout-status",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
     operation_id = "listRolloutStatuses",
     tag = "rollouts",
     params(Which),

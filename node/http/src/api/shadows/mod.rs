@@ -23,6 +23,7 @@ use super::{
     Context, body,
     input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
     openapi::problems::{OnDevice, OnWrite},
+    routes::{Route, routes},
 };
 use crate::{
     audit::Change,
@@ -33,6 +34,10 @@ use crate::{
 
 /// How often a write begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, get, put, patch, delete]
+}
 
 /// A document as the shadow service answers it. Its parts pass as they are: a number may have more digits
 /// than any type of ours.
@@ -65,9 +70,11 @@ fn part(part: Option<Box<RawValue>>) -> Box<RawValue> {
 /// List the shadow names of a device.
 ///
 /// The list is empty for an unknown device.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/shadows",
+    permission = Device(Shadows, Read),
+    open_to_network,
     operation_id = "listShadows",
     tag = "shadows",
     params(DevicePath, Paging),
@@ -111,9 +118,11 @@ pub(super) async fn list(
 }
 
 /// Get a shadow and its delta.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/shadows/{name}",
+    permission = Device(Shadows, Read),
+    open_to_network,
     operation_id = "getShadow",
     tag = "shadows",
     params(
@@ -164,9 +173,12 @@ pub(super) async fn get(
 /// Update a shadow.
 ///
 /// Merges the body into `desired`, `reported` or both. Creates the shadow if it does not exist.
-#[utoipa::path(
+#[umbel_macros::route(
     patch,
     path = "/api/v1/devices/{id}/shadows/{name}",
+    permission = Device(Shadows, Write),
+    audit = ("shadow", "change"),
+    open_to_network,
     operation_id = "patchShadow",
     tag = "shadows",
     params(
@@ -205,9 +217,12 @@ pub(super) async fn patch(
 /// Replace a shadow.
 ///
 /// Replaces both `desired` and `reported`. Fields that the body omits are removed.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/devices/{id}/shadows/{name}",
+    permission = Device(Shadows, Write),
+    audit = ("shadow", "change"),
+    open_to_network,
     operation_id = "putShadow",
     tag = "shadows",
     params(
@@ -262,9 +277,12 @@ pub(super) async fn put(
 /// Delete a shadow.
 ///
 /// If the shadow is created again within 48 hours, its version number continues.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/shadows/{name}",
+    permission = Device(Shadows, Delete),
+    audit = ("shadow", "delete"),
+    open_to_network,
     operation_id = "deleteShadow",
     tag = "shadows",
     params(

@@ -68,9 +68,11 @@ struct SinkTest {
 ///
 /// The responding node connects and logs in, even if the sink is paused. A webhook receives one event of the type `umbel.test.v1`.
 /// Other destinations receive no data.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/sinks/{name}/test",
+    permission = Scoped(Catalog(Kind::Sink), Write),
+    audit = ("sink", "test"),
     operation_id = "testSink",
     tag = "catalog",
     params(ResourcePath),
@@ -101,9 +103,10 @@ struct Limit {
 /// List the oldest dead letters of a sink.
 ///
 /// A dead letter is a record that the destination rejected.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sinks/{name}/dead-letters",
+    permission = Scoped(Catalog(Kind::Sink), Read),
     operation_id = "listDeadLetters",
     tag = "catalog",
     params(ResourcePath, Limit),
@@ -141,9 +144,11 @@ async fn list(
 /// Retry all dead letters of a sink.
 ///
 /// They are queued behind the records that are already waiting.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/sinks/{name}/dead-letters/retry",
+    permission = Scoped(Catalog(Kind::Sink), Write),
+    audit = ("sink", "retry"),
     operation_id = "retryDeadLetters",
     tag = "catalog",
     params(ResourcePath),
@@ -159,9 +164,11 @@ async fn retry(
 }
 
 /// Delete all dead letters of a sink.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/sinks/{name}/dead-letters",
+    permission = Scoped(Catalog(Kind::Sink), Delete),
+    audit = ("sink", "purge"),
     operation_id = "deleteDeadLetters",
     tag = "catalog",
     params(ResourcePath),

@@ -129,9 +129,10 @@ fn area(item: &Item) -> Area {
 /// List the sync conflicts of a site.
 ///
 /// Shows which writes were discarded, and why, when both sides changed the same data. Conflicts remain after the link is deleted.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/conflicts",
+    permission = Scoped(Shadows, Read),
     operation_id = "listSiteConflicts",
     tag = "sites",
     params(SitePath, Whose, Paging),

@@ -191,9 +191,10 @@ fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
 /// List site links.
 ///
 /// The cloud lists its linked sites. An edge site lists its own link.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/site-links",
+    permission = Scoped(Catalog(Kind::Site), Read),
     operation_id = "listSiteLinks",
     tag = "sites",
     responses((status = 200, description = "All links", body = SiteLinks), Always)
@@ -217,9 +218,12 @@ pub(super) async fn list(
 /// Join the cloud as an edge site.
 ///
 /// This cluster becomes the site that the cloud's token names, and starts the first sync.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/site-links",
+    // A link hands over devices and trusts the CA of the other cluster.
+    permission = Secrets,
+    audit = ("site-link", "create"),
     operation_id = "joinCloud",
     tag = "sites",
     request_body = SiteJoin,
@@ -241,9 +245,10 @@ pub(super) async fn join(
 }
 
 /// Get the link of a site.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/link",
+    permission = Scoped(Catalog(Kind::Site), Read),
     operation_id = "getSiteLink",
     tag = "sites",
     params(SitePath),
@@ -261,9 +266,11 @@ pub(super) async fn get(
 /// Change how often a site syncs.
 ///
 /// Call this at the site. The cloud learns of the change through a sync.
-#[utoipa::path(
+#[umbel_macros::route(
     patch,
     path = "/api/v1/sites/{name}/link",
+    permission = Scoped(Cluster, Write),
+    audit = ("site-link", "change"),
     operation_id = "changeSiteLink",
     tag = "sites",
     params(SitePath),
@@ -288,9 +295,11 @@ pub(super) async fn set(
 ///
 /// In the cloud, this revokes the site's access: its secret and certificates stop working. Devices, shadows and conflicts are
 /// kept.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/sites/{name}/link",
+    permission = Scoped(Cluster, Write),
+    audit = ("site-link", "delete"),
     operation_id = "deleteSiteLink",
     tag = "sites",
     params(SitePath),
@@ -307,9 +316,11 @@ pub(super) async fn unlink(
 /// Create a token with which a cluster joins as this site.
 ///
 /// Call this in the cloud. The cluster that joins replaces any cluster that joined as this site before.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/sites/{name}/link/token",
+    permission = Secrets,
+    audit = ("site-token", "create"),
     operation_id = "createSiteToken",
     tag = "sites",
     params(SitePath),
@@ -340,9 +351,11 @@ pub(super) async fn invite(
 /// Sync a site now.
 ///
 /// Call this at the site. If the sync fails, the `state` of the link is `failing`.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/sites/{name}/link/sync",
+    permission = Scoped(Devices, Write),
+    audit = ("site-link", "sync"),
     operation_id = "syncSite",
     tag = "sites",
     params(SitePath),

@@ -32,7 +32,8 @@ pub(super) fn routes() -> Vec<Route> {
         links::unlink,
         links::invite,
         links::sync,
-        conflicts::list
+        conflicts::list,
+        zones::list
     ]
 }
 

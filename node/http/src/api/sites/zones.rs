@@ -56,9 +56,10 @@ struct Site {
 /// List the zones of a site with their device counts.
 ///
 /// Includes the zones that the site defines and the zones that its devices refer to.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sites/{name}/zones",
+    permission = Scoped(Catalog(Kind::Site), Read),
     operation_id = "listZones",
     tag = "devices",
     params(SitePath),

@@ -129,9 +129,11 @@ impl From<Decoded> for StreamTried {
 /// Test a stream with a message.
 ///
 /// Also works for a disabled stream. Nothing is published or stored.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/streams/{name}/test",
+    permission = Scoped(Catalog(Kind::Stream), Read),
+    audit = ("stream", "test"),
     operation_id = "testStream",
     tag = "catalog",
     params(StreamPath),

@@ -35,9 +35,10 @@ struct LatestValues {
 /// Get the latest value of each metric of a device.
 ///
 /// A device that has values does not have to be registered.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/metrics",
+    permission = Device(Devices, Read),
     operation_id = "getLatestValues",
     tag = "devices",
     params(DevicePath),

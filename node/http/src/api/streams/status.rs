@@ -105,9 +105,10 @@ fn hex(bytes: &[u8]) -> String {
 /// List the statuses of streams.
 ///
 /// Counts are summed over all nodes. Each status includes the most recent failure.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/stream-status",
+    permission = Scoped(Catalog(Kind::Stream), Read),
     operation_id = "listStreamStatuses",
     tag = "catalog",
     responses((status = 200, description = "All streams", body = StreamStatuses), Always)

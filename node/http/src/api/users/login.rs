@@ -51,9 +51,11 @@ pub(crate) struct Passwords {
 ///
 /// Starts a session and sets its cookie, which authenticates later requests. A request that changes something must also send
 /// `csrf` in the `X-CSRF-Token` header. After failed attempts, the account and the client address must wait, longer each time.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/login",
+    permission = Public,
+    audit = ("session", "create"),
     operation_id = "login",
     tag = "people",
     security(()),
@@ -124,9 +126,11 @@ pub(crate) fn agent(headers: &HeaderMap) -> Option<String> {
 /// Log out.
 ///
 /// Ends the session of this request. Other credentials, such as API tokens, remain valid.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/logout",
+    permission = Authenticated,
+    audit = ("session", "delete"),
     operation_id = "logout",
     tag = "people",
     responses((status = 204, description = "The session has ended on all nodes"), OnLogin)
@@ -143,9 +147,11 @@ pub(crate) async fn logout(
 }
 
 /// Get the caller's identity, authentication method and permissions.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/me",
+    permission = Authenticated,
+    diagnostic,
     operation_id = "getMe",
     tag = "people",
     responses((status = 200, description = "The caller", body = Me), Always)
@@ -165,9 +171,11 @@ pub(crate) async fn me(
 /// Change your password.
 ///
 /// Ends your other sessions.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/me/password",
+    permission = Authenticated,
+    audit = ("password", "change"),
     operation_id = "changePassword",
     tag = "people",
     request_body = Passwords,

@@ -36,9 +36,10 @@ pub(crate) struct LoginCode {
 }
 
 /// List the available login methods.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/login",
+    permission = Public,
     operation_id = "getLoginMethods",
     tag = "people",
     security(()),
@@ -52,9 +53,11 @@ pub(crate) async fn methods(State(context): State<Context>) -> Json<LoginMethods
 /// Log in with the link that `umbel dev` prints.
 ///
 /// A link works once, within one hour, and only on the node that it names.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/login/link",
+    permission = Public,
+    audit = ("session", "create"),
     operation_id = "loginByLink",
     tag = "people",
     security(()),

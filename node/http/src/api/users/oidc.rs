@@ -56,9 +56,10 @@ pub(crate) struct Returning {
 /// Start an OpenID Connect login.
 ///
 /// Redirects the browser to the identity provider.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/login/oidc",
+    permission = Public,
     operation_id = "authorize",
     tag = "people",
     security(()),
@@ -97,9 +98,11 @@ pub(crate) async fn authorize(
 /// Complete an OpenID Connect login.
 ///
 /// The identity provider redirects the browser here. Starts a session.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/login/oidc/callback",
+    permission = Public,
+    audit = ("session", "create"),
     operation_id = "callback",
     tag = "people",
     security(()),

@@ -25,9 +25,10 @@ pub(crate) struct SessionPath {
 }
 
 /// List your login sessions.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/sessions",
+    permission = Authenticated,
     operation_id = "listSessions",
     tag = "people",
     responses((status = 200, description = "The caller's sessions", body = LoginSessions), Always)
@@ -46,9 +47,11 @@ pub(crate) async fn list(
 /// End one of your login sessions.
 ///
 /// Takes effect on all nodes almost immediately.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/sessions/{id}",
+    permission = Authenticated,
+    audit = ("session", "delete"),
     operation_id = "endSession",
     tag = "people",
     params(SessionPath),
@@ -81,9 +84,10 @@ pub(crate) struct Whose {
 /// List the login sessions of all users.
 ///
 /// Sorted by session ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/user-sessions",
+    permission = Scoped(Catalog(Kind::Session), Read),
     operation_id = "listUserSessions",
     tag = "people",
     params(Whose, Paging),
@@ -119,9 +123,11 @@ pub(crate) async fn list_all(
 /// End a login session of any user.
 ///
 /// Takes effect within a second on all nodes and for open event streams.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/user-sessions/{id}",
+    permission = Scoped(Catalog(Kind::Session), Delete),
+    audit = ("session", "delete"),
     operation_id = "endUserSession",
     tag = "people",
     params(SessionPath),

@@ -8,21 +8,29 @@ use bytes::Bytes;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_core::{
-    access::Verb,
-    catalog::{Name, Verb as Becomes},
-};
+use umbel_core::catalog::{Name, Verb as Becomes};
 use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
 
 use super::cas::{Registration, is_known, registration_code, whole};
-use crate::aws::{
-    call::Call,
-    catalog::AUTHORITIES,
-    error::{AwsError, Exception},
-    input::Parameters,
-    tags::{Tag, store},
-    wire::{answer, both, shape},
+use crate::{
+    auth::Scope,
+    aws::{
+        call::Call,
+        catalog::AUTHORITIES,
+        error::{AwsError, Exception},
+        input::Parameters,
+        routes::{Route, routes},
+        tags::{Tag, store},
+        wire::{answer, both, shape},
+    },
 };
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/cacertificate" => register,
+            Scoped(Catalog(Kind::Authority), Write), ("authority", "create");
+    }
+}
 
 /// What `RegisterCACertificate` says.
 #[derive(Debug, Default, Deserialize)]
@@ -36,12 +44,13 @@ struct Brought {
 }
 
 /// `RegisterCACertificate`. In the catalog it is called as its certificate is.
-pub(crate) async fn register(
+async fn register(
     call: Call,
+    scope: Scope,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&call, Verb::Write)?;
+    whole(&scope)?;
     let brought: Brought = shape(&body)?;
     let tags = store::checked(&brought.tags)?;
     let pem = brought.ca_certificate;

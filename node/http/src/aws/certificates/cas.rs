@@ -14,8 +14,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    access::{Area, Verb},
-    catalog::{Authority, Kind, Name, Newcomers, Recipe, Resource, Verb as Becomes},
+    catalog::{Authority, Name, Newcomers, Recipe, Resource, Verb as Becomes},
     certificate::{CertificateId, Filter, Status},
     time::Timestamp,
 };
@@ -24,15 +23,32 @@ use umbel_pki::{Period, certificate_id};
 use super::refused as certificate_refused;
 use crate::{
     audit,
+    auth::Scope,
     aws::{
         call::Call,
         catalog::{AUTHORITIES, TEMPLATES},
         error::{AwsError, Exception},
         input::{Parameters, Segment},
         pagination::Marked,
+        routes::{Route, routes},
         wire::{answer, both, shape},
     },
 };
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/registrationcode" => code, Scoped(Catalog(Kind::Authority), Write);
+        DELETE "/registrationcode" => keep_code,
+            Scoped(Catalog(Kind::Authority), Write), ("registrationcode", "delete");
+        GET "/cacertificate/{authority}" => describe, Scoped(Catalog(Kind::Authority), Read);
+        PUT "/cacertificate/{authority}" => update,
+            Scoped(Catalog(Kind::Authority), Write), ("authority", "change");
+        DELETE "/cacertificate/{authority}" => delete,
+            Scoped(Catalog(Kind::Authority), Delete), ("authority", "delete");
+        GET "/cacertificates" => list, Scoped(Catalog(Kind::Authority), Read);
+        GET "/certificates-by-ca/{authority}" => signed, Scoped(Certificates, Read);
+    }
+}
 
 /// An authority of the catalog.
 struct Known {
@@ -98,21 +114,21 @@ impl Registration {
 }
 
 /// `GetRegistrationCode`.
-pub(crate) async fn code(call: Call) -> Result<Response, AwsError> {
-    whole(&call, Verb::Write)?;
+async fn code(call: Call, scope: Scope) -> Result<Response, AwsError> {
+    whole(&scope)?;
     let code = registration_code(&call).await?;
     Ok(answer(json!({ "registrationCode": code })))
 }
 
 /// `DeleteRegistrationCode`. The code is the cluster's, and stays.
-pub(crate) async fn keep_code(call: Call) -> Result<Response, AwsError> {
-    whole(&call, Verb::Write)?;
+async fn keep_code(scope: Scope) -> Result<Response, AwsError> {
+    whole(&scope)?;
     Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
-pub(crate) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    whole(&call, Verb::Read)?;
+async fn describe(call: Call, scope: Scope, Segment(id): Segment) -> Result<Response, AwsError> {
+    whole(&scope)?;
     let one = known(&call, &id)?;
     let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
     let is_sni_only = said.get("sni_only") == Some(&Value::Bool(true));
@@ -144,8 +160,8 @@ pub(crate) async fn describe(call: Call, Segment(id): Segment) -> Result<Respons
 }
 
 /// `ListCACertificates`.
-pub(crate) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    whole(&call, Verb::Read)?;
+async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
+    whole(&scope)?;
     let marked = Marked::read(&parameters)?;
     let wanted = parameters.get("templateName");
     let mut all = all(&call);
@@ -164,12 +180,12 @@ pub(crate) async fn list(call: Call, parameters: Parameters) -> Result<Response,
 }
 
 /// `ListCertificatesByCA`.
-pub(crate) async fn signed(
+async fn signed(
     call: Call,
+    scope: Scope,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
     let filter = Filter {
         issuer: Some(id_of(&id)?),
         ..Filter::default()
@@ -186,13 +202,14 @@ struct Update {
 }
 
 /// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
-pub(crate) async fn update(
+async fn update(
     call: Call,
+    scope: Scope,
     Segment(id): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    whole(&call, Verb::Write)?;
+    whole(&scope)?;
     let one = known(&call, &id)?;
     let update: Update = shape(&body)?;
     let mut patch = update.registration_config.unwrap_or_default().said(&call)?;
@@ -224,8 +241,8 @@ pub(crate) async fn update(
 }
 
 /// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
-pub(crate) async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    whole(&call, Verb::Delete)?;
+async fn delete(call: Call, scope: Scope, Segment(id): Segment) -> Result<Response, AwsError> {
+    whole(&scope)?;
     let one = known(&call, &id)?;
     only_registered(&one)?;
     let state = |why: &str| Err(AwsError::new(Exception::CertificateState, why));
@@ -286,8 +303,8 @@ pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
 }
 
 /// Authorities are for those whose rights are for all devices.
-pub(crate) fn whole(call: &Call, verb: Verb) -> Result<(), AwsError> {
-    if call.may(verb, Area::Catalog(Kind::Authority))?.is_whole() {
+pub(crate) fn whole(scope: &Scope) -> Result<(), AwsError> {
+    if scope.is_whole() {
         return Ok(());
     }
     let why = "a CA can sign for any device: use credentials without a device scope";

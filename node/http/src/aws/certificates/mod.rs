@@ -30,6 +30,7 @@ use super::{
     names::arn,
     pagination::{self, Marked, marker},
     provisioning::unsigned,
+    routes::{Route, routes},
     wire::{answer, both, shape},
 };
 use crate::{audit::Change, auth::Scope, certificates::Refused, enrolment::Made, problem::Problem};
@@ -39,11 +40,25 @@ const DOOR: &str = "aws";
 /// Longest certificate signing request that AWS takes.
 const REQUEST_BYTES_MAX: usize = 4096;
 
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/keys-and-certificate" => create_with_keys,
+            Scoped(Certificates, Write), ("certificate", "create");
+        GET "/certificates" => list, Scoped(Certificates, Read);
+        POST "/certificates" => create_from_request, InHandler, ("certificate", "create");
+        POST "/certificate/register" => register,
+            Scoped(Certificates, Write), ("certificate", "create");
+        POST "/certificate/register-no-ca" => register,
+            Scoped(Certificates, Write), ("certificate", "create");
+        GET "/certificates/{id}" => describe, Scoped(Certificates, Read);
+        PUT "/certificates/{id}" => update, Scoped(Certificates, Write), ("certificate", "change");
+        DELETE "/certificates/{id}" => delete,
+            Scoped(Certificates, Delete), ("certificate", "delete");
+    }
+}
+
 /// `CreateKeysAndCertificate`. The private key is told once and kept nowhere.
-pub(super) async fn create_with_keys(
-    call: Call,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
+async fn create_with_keys(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     make(&call, &parameters, None).await
 }
 
@@ -55,7 +70,7 @@ struct Wanted {
 }
 
 /// `CreateCertificateFromCsr`.
-pub(super) async fn create_from_request(
+async fn create_from_request(
     call: Call,
     parameters: Parameters,
     body: Bytes,
@@ -116,12 +131,12 @@ struct Brought {
 }
 
 /// `RegisterCertificate` and `RegisterCertificateWithoutCA`: one that somebody else signed whom we trust.
-pub(super) async fn register(
+async fn register(
     call: Call,
+    scope: Scope,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Certificates)?;
     let brought: Brought = shape(&body)?;
     let certificates = call.backend.certificates();
     let read = certificates.read(&brought.certificate_pem);
@@ -164,8 +179,7 @@ pub(super) async fn register(
 }
 
 /// `DescribeCertificate`.
-pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
+async fn describe(call: Call, scope: Scope, Segment(id): Segment) -> Result<Response, AwsError> {
     let one = known(&call, &scope, &id).await?;
     let more = json!({
         "caCertificateId": one.issuer.map(|issuer| issuer.to_string()),
@@ -180,8 +194,7 @@ pub(super) async fn describe(call: Call, Segment(id): Segment) -> Result<Respons
 }
 
 /// `ListCertificates`.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
+async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
     listed(&call, &scope, &parameters, Filter::default()).await
 }
 
@@ -199,12 +212,12 @@ pub(super) async fn listed(
 }
 
 /// `UpdateCertificate`. When it returns, connections that the certificate opened are over if it lets nobody in any more.
-pub(super) async fn update(
+async fn update(
     call: Call,
+    scope: Scope,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Write, Area::Certificates)?;
     let status = parameters.get("newStatus");
     let status = settable(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
     let one = known(&call, &scope, &id).await?;
@@ -219,12 +232,12 @@ pub(super) async fn update(
 }
 
 /// `DeleteCertificate`.
-pub(super) async fn delete(
+async fn delete(
     call: Call,
+    scope: Scope,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Delete, Area::Certificates)?;
     let one = known(&call, &scope, &id).await?;
     if one.status == Status::Active {
         let why = "The certificate is active: make it INACTIVE before you delete it";

@@ -23,6 +23,7 @@ use crate::{
         error::AwsError,
         input::{self, Parameters, Segment},
         pagination::{after, limit},
+        routes::{Route, routes},
         things,
         wire::answer,
     },
@@ -33,8 +34,20 @@ const PRINCIPAL: &str = "x-amzn-principal";
 /// What AWS calls a certificate that belongs to one thing.
 const EXCLUSIVE: &str = "EXCLUSIVE_THING";
 
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/things/{id}/principals" => of_thing, Scoped(Certificates, Read);
+        PUT "/things/{id}/principals" => attach, Scoped(Certificates, Write), ("device", "attach");
+        DELETE "/things/{id}/principals" => detach,
+            Scoped(Certificates, Write), ("device", "detach");
+        GET "/principals/things" => things_of, Scoped(Certificates, Read);
+        GET "/principals/things-v2" => things_of_v2, Scoped(Certificates, Read);
+        GET "/things/{id}/principals-v2" => of_thing_v2, Scoped(Certificates, Read);
+    }
+}
+
 /// `AttachThingPrincipal`. The same again changes nothing.
-pub(crate) async fn attach(
+async fn attach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
@@ -55,7 +68,7 @@ pub(crate) async fn attach(
 }
 
 /// `DetachThingPrincipal`. One that is not attached is detached already.
-pub(crate) async fn detach(
+async fn detach(
     call: Call,
     Segment(thing): Segment,
     headers: HeaderMap,
@@ -72,7 +85,7 @@ pub(crate) async fn detach(
 }
 
 /// `ListThingPrincipals`.
-pub(crate) async fn of_thing(
+async fn of_thing(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -82,7 +95,7 @@ pub(crate) async fn of_thing(
 }
 
 /// `ListThingPrincipalsV2`.
-pub(crate) async fn of_thing_v2(
+async fn of_thing_v2(
     call: Call,
     Segment(thing): Segment,
     parameters: Parameters,
@@ -95,12 +108,12 @@ pub(crate) async fn of_thing_v2(
 }
 
 /// `ListPrincipalThingsV2`.
-pub(crate) async fn things_of_v2(
+async fn things_of_v2(
     call: Call,
+    scope: Scope,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
     let one = principal(&call, &scope, &headers).await?;
     let all = with_type("thingName", one.device.map(String::from), &parameters)?;
     Ok(answer(json!({ "principalThingObjects": all })))
@@ -147,8 +160,7 @@ async fn arns(
 }
 
 /// `ListPrincipalThings`.
-pub(crate) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Certificates)?;
+async fn things_of(call: Call, scope: Scope, headers: HeaderMap) -> Result<Response, AwsError> {
     let one = principal(&call, &scope, &headers).await?;
     let thing = one.device.as_ref().map(DeviceId::as_str);
     Ok(answer(json!({ "things": Vec::from_iter(thing) })))

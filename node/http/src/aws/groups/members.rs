@@ -15,6 +15,7 @@ use umbel_core::{
 
 use super::{is_dynamic, shown};
 use crate::{
+    auth::Scope,
     aws::{
         call::Call,
         catalog::{GROUPS, named, read},
@@ -22,6 +23,7 @@ use crate::{
         input::{self, Parameters, Segment},
         names::name_of,
         pagination::{after, limit, page},
+        routes::{Route, routes},
         things::{edit, found},
         wire::{answer, shape},
     },
@@ -30,6 +32,16 @@ use crate::{
 
 /// Groups that are asked for at once: a query with more would be too long for other nodes.
 const AT_ONCE_MAX: usize = 1000;
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        PUT "/thing-groups/addThingToThingGroup" => add, InHandler, ("device", "change");
+        PUT "/thing-groups/removeThingFromThingGroup" => remove, InHandler, ("device", "change");
+        PUT "/thing-groups/updateThingGroupsForThing" => update, InHandler, ("device", "change");
+        GET "/thing-groups/{name}/things" => things_of, Scoped(Devices, Read);
+        GET "/things/{id}/thing-groups" => groups_of, Scoped(Devices, Read);
+    }
+}
 
 /// What calls say that put things into groups. Things and groups are named by name or by ARN.
 #[derive(Debug, Default, Deserialize)]
@@ -60,19 +72,19 @@ impl Said {
 }
 
 /// `AddThingToThingGroup`. The same again changes nothing.
-pub(crate) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &[said.group()?], &[]).await
 }
 
 /// `RemoveThingFromThingGroup`. The same again changes nothing.
-pub(crate) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &[], &[said.group()?]).await
 }
 
 /// `UpdateThingGroupsForThing`.
-pub(crate) async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn update(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     regroup(&call, &said, &said.new, &said.old).await
 }
@@ -111,12 +123,12 @@ async fn regroup(
 }
 
 /// `ListThingGroupsForThing`: those that somebody put it into, and those whose query it matches.
-pub(crate) async fn groups_of(
+async fn groups_of(
     call: Call,
+    scope: Scope,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
     let limit = limit(&parameters, "maxResults")?;
     let after = after(&parameters)?;
     let thing = input::thing(&thing)?;
@@ -136,12 +148,12 @@ pub(crate) async fn groups_of(
 }
 
 /// `ListThingsInThingGroup`. A page may hold fewer than it could and still have a next one.
-pub(crate) async fn things_of(
+async fn things_of(
     call: Call,
+    scope: Scope,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
     let limit = limit(&parameters, "maxResults")?;
     let (name, group) = GROUPS.known(&call, &name)?;
     let after = after(&parameters)?;

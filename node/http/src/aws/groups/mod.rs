@@ -20,6 +20,7 @@ use super::{
     catalog::{GROUPS, member, named, read, said, untagged},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
+    routes::{Route, routes},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
     wire::{answer, both, shape},
@@ -28,6 +29,25 @@ use super::{
 /// There is one index, and one language to ask it.
 const INDEX: &str = "AWS_Things";
 const QUERY_VERSION: &str = "2017-09-30";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/thing-groups" => list, Scoped(Catalog(Kind::Group), Read);
+        GET "/thing-groups/{name}" => describe, Scoped(Catalog(Kind::Group), Read);
+        POST "/thing-groups/{name}" => create, InHandler, ("group", "create");
+        PATCH "/thing-groups/{name}" => update, InHandler, ("group", "change");
+        DELETE "/thing-groups/{name}" => delete,
+            Scoped(Catalog(Kind::Group), Delete), ("group", "delete");
+        POST "/dynamic-thing-groups/{name}" => create_dynamic, InHandler, ("group", "create");
+        PATCH "/dynamic-thing-groups/{name}" => update_dynamic, InHandler, ("group", "change");
+        DELETE "/dynamic-thing-groups/{name}" => delete_dynamic,
+            Scoped(Catalog(Kind::Group), Delete), ("group", "delete");
+        ANY "/billing-groups" => no_billing,
+            Authenticated, AuditRule::ByMethod { kind: "billing-group" };
+        ANY "/billing-groups/{*rest}" => no_billing,
+            Authenticated, AuditRule::ByMethod { kind: "billing-group" };
+    }
+}
 
 /// What calls say of a group.
 #[derive(Debug, Default, Deserialize)]
@@ -84,11 +104,7 @@ impl Properties {
 }
 
 /// `CreateThingGroup`.
-pub(super) async fn create(
-    call: Call,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let wanted: Said = shape(&body)?;
     if let Some(parent) = &wanted.parent_group_name {
         let (_, parent) = GROUPS.known(&call, parent)?;
@@ -98,7 +114,7 @@ pub(super) async fn create(
 }
 
 /// `CreateDynamicThingGroup`.
-pub(super) async fn create_dynamic(
+async fn create_dynamic(
     call: Call,
     Segment(name): Segment,
     body: Bytes,
@@ -146,8 +162,7 @@ fn asked(query: Option<&str>) -> Value {
 }
 
 /// `DescribeThingGroup`.
-pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    GROUPS.need(&call, access::Verb::Read)?;
+async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, group) = GROUPS.known(&call, &name)?;
     let above = read(&call, |catalog| catalog.above(&name));
     let from_root = above.iter().rev().map(|name| shown(&call, name));
@@ -178,16 +193,12 @@ pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Respo
 }
 
 /// `UpdateThingGroup`.
-pub(super) async fn update(
-    call: Call,
-    Segment(name): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     change(&call, &name, &shape(&body)?, false).await
 }
 
 /// `UpdateDynamicThingGroup`.
-pub(super) async fn update_dynamic(
+async fn update_dynamic(
     call: Call,
     Segment(name): Segment,
     body: Bytes,
@@ -234,7 +245,7 @@ fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 
 }
 
 /// `DeleteThingGroup`. One that is not there is gone already.
-pub(super) async fn delete(
+async fn delete(
     call: Call,
     Segment(name): Segment,
     parameters: Parameters,
@@ -243,7 +254,7 @@ pub(super) async fn delete(
 }
 
 /// `DeleteDynamicThingGroup`.
-pub(super) async fn delete_dynamic(
+async fn delete_dynamic(
     call: Call,
     Segment(name): Segment,
     parameters: Parameters,
@@ -257,7 +268,6 @@ async fn remove(
     parameters: &Parameters,
     with_query: bool,
 ) -> Result<Response, AwsError> {
-    GROUPS.need(call, access::Verb::Delete)?;
     let name = named(name)?;
     let expected = expected_version(parameters)?;
     if let Some(group) = GROUPS.find(call, &name) {
@@ -275,8 +285,7 @@ async fn remove(
 }
 
 /// `ListThingGroups`. Without `recursive` all below a parent are shown, or all there are.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    GROUPS.need(&call, access::Verb::Read)?;
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let prefix = parameters.get("namePrefixFilter").unwrap_or_default();
     let is_deep = parameters.get("recursive").is_none() || parameters.flag("recursive")?;
     let parent = parameters.get("parentGroup");
@@ -308,4 +317,9 @@ fn is_dynamic(group: &Resource, wanted: bool) -> Result<(), AwsError> {
         (false, true) => Err(AwsError::invalid("this is not a dynamic thing group")),
         _ => Ok(()),
     }
+}
+
+/// Nobody pays for things here.
+async fn no_billing() -> AwsError {
+    AwsError::invalid("billing groups are not supported: use thing groups or tags")
 }

@@ -13,6 +13,7 @@ use super::{filter, looked};
 use crate::aws::{
     call::Call,
     error::{AwsError, Exception},
+    routes::{Route, routes},
     wire::shape,
 };
 
@@ -20,6 +21,15 @@ use crate::aws::{
 const FIELD_DEFAULT: &str = "registry.version";
 const PERCENTS_DEFAULT: [f64; 7] = [1.0, 5.0, 25.0, 50.0, 75.0, 95.0, 99.0];
 const BUCKETS_DEFAULT: usize = 10;
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/indices/statistics" => statistics, InHandler, ("index", "read");
+        POST "/indices/cardinality" => cardinality, InHandler, ("index", "read");
+        POST "/indices/percentiles" => percentiles, InHandler, ("index", "read");
+        POST "/indices/buckets" => buckets, InHandler, ("index", "read");
+    }
+}
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -44,7 +54,7 @@ struct Terms {
 }
 
 /// `GetStatistics`. Of values that are no numbers only the count is known.
-pub(crate) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     let count = tally.count - tally.without;
@@ -73,14 +83,14 @@ pub(crate) async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsE
 }
 
 /// `GetCardinality`: how many different values there are.
-pub(crate) async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn cardinality(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let tally = tally(&call, &shape(&body)?).await?;
     whole(&tally)?;
     Ok(looked(json!({ "cardinality": tally.values.len() })))
 }
 
 /// `GetPercentiles`.
-pub(crate) async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tally = tally(&call, &said).await?;
     whole(&tally)?;
@@ -105,7 +115,7 @@ pub(crate) async fn percentiles(call: Call, body: Bytes) -> Result<Response, Aws
 }
 
 /// `GetBucketsAggregation`: how many things have each value, those first that most have.
-pub(crate) async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let most = said.buckets_aggregation_type.terms_aggregation.max_buckets;
     let most = most.unwrap_or(BUCKETS_DEFAULT);

@@ -13,7 +13,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
-    access::{Area, Verb},
     device::{DeviceRecord, Reason},
     ids::DeviceId,
     query::{Query, QueryError},
@@ -25,10 +24,11 @@ use super::{
     error::{AwsError, Exception},
     input::{self, Segment},
     names::thing_id,
+    routes::{Route, routes},
     things::found,
     wire::{answer, shape},
 };
-use crate::{audit::Change, catalog::Definitions, cursor};
+use crate::{audit::Change, auth::Scope, catalog::Definitions, cursor};
 
 /// The one there is.
 const NAME: &str = "AWS_Things";
@@ -36,6 +36,18 @@ const NAME: &str = "AWS_Things";
 const PAGE_MAX: usize = 100;
 /// What scripts may set. It changes nothing.
 const MODES: [&str; 3] = ["OFF", "REGISTRY", "REGISTRY_AND_SHADOW"];
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/things/{id}/connectivity-data" => connectivity,
+            Scoped(Devices, Read), ("device", "read");
+        GET "/indices" => list, Scoped(Devices, Read);
+        GET "/indices/{name}" => describe, Scoped(Devices, Read);
+        POST "/indices/search" => search, Scoped(Devices, Read), ("index", "read");
+        GET "/indexing/config" => configuration, Scoped(Devices, Read);
+        POST "/indexing/config" => configure, Scoped(Devices, Write), ("index", "change");
+    }
+}
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -59,8 +71,7 @@ struct OfThings {
 }
 
 /// `SearchIndex`. A page may hold fewer than it could and still have a next one.
-pub(super) async fn search(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
+async fn search(call: Call, scope: Scope, body: Bytes) -> Result<Response, AwsError> {
     let said: Search = shape(&body)?;
     let catalog = call.backend.catalog();
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
@@ -89,12 +100,12 @@ struct Connectivity {
 }
 
 /// `GetThingConnectivityData`.
-pub(super) async fn connectivity(
+async fn connectivity(
     call: Call,
+    scope: Scope,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    let scope = call.may(Verb::Read, Area::Devices)?;
     let wanted: Connectivity = shape(&body)?;
     let record = found(&call, &scope, &input::thing(&thing)?).await?.record;
     let session = record.session.as_ref();
@@ -118,14 +129,12 @@ pub(super) async fn connectivity(
 }
 
 /// `ListIndices`.
-pub(super) async fn list(call: Call) -> Result<Response, AwsError> {
-    call.may(Verb::Read, Area::Devices)?;
+async fn list() -> Result<Response, AwsError> {
     Ok(answer(json!({ "indexNames": [NAME] })))
 }
 
 /// `DescribeIndex`. It is made while devices change, so it is always there.
-pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Read, Area::Devices)?;
+async fn describe(Segment(name): Segment) -> Result<Response, AwsError> {
     is_known(Some(&name))?;
     Ok(answer(json!({
         "indexName": NAME,
@@ -135,8 +144,7 @@ pub(super) async fn describe(call: Call, Segment(name): Segment) -> Result<Respo
 }
 
 /// `GetIndexingConfiguration`: what things can be asked for.
-pub(super) async fn configuration(call: Call) -> Result<Response, AwsError> {
-    call.may(Verb::Read, Area::Devices)?;
+async fn configuration() -> Result<Response, AwsError> {
     let fields = [
         ("thingName", "String"),
         ("thingTypeName", "String"),
@@ -161,8 +169,7 @@ pub(super) async fn configuration(call: Call) -> Result<Response, AwsError> {
 }
 
 /// `UpdateIndexingConfiguration`. Scripts call it before they search; it changes nothing, for what can be kept always is.
-pub(super) async fn configure(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    call.may(Verb::Write, Area::Devices)?;
+async fn configure(body: Bytes) -> Result<Response, AwsError> {
     let said: Configuration = shape(&body)?;
     if let Some(of_things) = said.thing_indexing_configuration
         && !MODES.contains(&of_things.thing_indexing_mode.as_str())

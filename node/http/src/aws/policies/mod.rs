@@ -9,8 +9,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use umbel_core::{
-    access::{Area, Verb},
-    catalog::{self, Conditions, Kind, Name, Rejected, Version, Versions},
+    catalog::{self, Conditions, Name, Rejected, Version, Versions},
     json::{self, Json},
 };
 
@@ -21,12 +20,22 @@ use super::{
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     pagination::Marked,
+    routes::{Route, routes},
     tags::{Tag, store},
     wire::{answer, shape},
 };
 use crate::{catalog::Refused, policies};
 
-pub(super) const AREA: Area = Area::Catalog(Kind::Policy);
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/policies" => list, Scoped(Catalog(Kind::Policy), Read);
+        GET "/policies/{name}" => get, Scoped(Catalog(Kind::Policy), Read);
+        POST "/policies/{name}" => create,
+            Scoped(Catalog(Kind::Policy), Write), ("policy", "create");
+        DELETE "/policies/{name}" => delete,
+            Scoped(Catalog(Kind::Policy), Delete), ("policy", "delete");
+    }
+}
 
 /// What `CreatePolicy` and `CreatePolicyVersion` say.
 #[derive(Debug, Default, Deserialize)]
@@ -37,12 +46,7 @@ pub(super) struct Wanted {
 }
 
 /// `CreatePolicy`.
-pub(super) async fn create(
-    call: Call,
-    Segment(text): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
+async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Response, AwsError> {
     let wanted: Wanted = shape(&body)?;
     let name = name(&text)?;
     let tags = store::checked(&wanted.tags)?;
@@ -59,8 +63,7 @@ pub(super) async fn create(
 }
 
 /// `GetPolicy`.
-pub(super) async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
+async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (revision, versions) = found(&call, &name(&text)?)?;
     let holds = versions.all.get(&versions.default);
     Ok(answer(json!({
@@ -75,15 +78,13 @@ pub(super) async fn get(call: Call, Segment(text): Segment) -> Result<Response, 
 }
 
 /// `ListPolicies`.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let names = POLICIES.all(&call).into_iter().map(|(name, _)| name);
     listed(&call, &parameters, names.collect())
 }
 
 /// `DeletePolicy`. One that a certificate has stays, and so does one with other versions.
-pub(super) async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Delete, AREA)?;
+async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let name = name(&text)?;
     let (_, versions) = found(&call, &name)?;
     let conflict = |why: String| AwsError::new(Exception::DeleteConflict, why);

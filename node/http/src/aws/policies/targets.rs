@@ -23,6 +23,7 @@ use crate::aws::{
     groups::policies as groups,
     input::{Parameters, Segment},
     pagination::{Marked, marker},
+    routes::{Route, routes},
     wire::{answer, shape},
 };
 use crate::{
@@ -35,6 +36,21 @@ use crate::{
 const PRINCIPAL: &str = "x-amzn-iot-principal";
 const POLICY: &str = "x-amzn-iot-policy";
 
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        PUT "/target-policies/{name}" => attach, InHandler, ("attachment", "create");
+        POST "/target-policies/{name}" => detach, InHandler, ("attachment", "delete");
+        POST "/attached-policies/{target}" => of_target, InHandler, ("attached-policie", "create");
+        POST "/policy-targets/{name}" => targets, InHandler, ("policy-target", "create");
+        GET "/principal-policies" => of_principal, InHandler;
+        PUT "/principal-policies/{name}" => attach_to_principal,
+            InHandler, ("attachment", "create");
+        DELETE "/principal-policies/{name}" => detach_from_principal,
+            InHandler, ("attachment", "delete");
+        GET "/policy-principals" => principals, InHandler;
+    }
+}
+
 /// What `AttachPolicy` and `DetachPolicy` say.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -43,17 +59,13 @@ struct Target {
 }
 
 /// `AttachPolicy`. The same again changes nothing.
-pub(crate) async fn attach(
-    call: Call,
-    Segment(policy): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn attach(call: Call, Segment(policy): Segment, body: Bytes) -> Result<Response, AwsError> {
     let Target { target } = shape(&body)?;
     give(&call, &policy, &target).await
 }
 
 /// `AttachPrincipalPolicy`.
-pub(crate) async fn attach_to_principal(
+async fn attach_to_principal(
     call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
@@ -62,17 +74,13 @@ pub(crate) async fn attach_to_principal(
 }
 
 /// `DetachPolicy`. A policy that is not attached, or is not there, is detached already.
-pub(crate) async fn detach(
-    call: Call,
-    Segment(policy): Segment,
-    body: Bytes,
-) -> Result<Response, AwsError> {
+async fn detach(call: Call, Segment(policy): Segment, body: Bytes) -> Result<Response, AwsError> {
     let Target { target } = shape(&body)?;
     take(&call, &policy, &target).await
 }
 
 /// `DetachPrincipalPolicy`.
-pub(crate) async fn detach_from_principal(
+async fn detach_from_principal(
     call: Call,
     Segment(policy): Segment,
     headers: HeaderMap,
@@ -81,7 +89,7 @@ pub(crate) async fn detach_from_principal(
 }
 
 /// `ListAttachedPolicies`.
-pub(crate) async fn of_target(
+async fn of_target(
     call: Call,
     Segment(target): Segment,
     parameters: Parameters,
@@ -90,7 +98,7 @@ pub(crate) async fn of_target(
 }
 
 /// `ListPrincipalPolicies`.
-pub(crate) async fn of_principal(
+async fn of_principal(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,
@@ -99,7 +107,7 @@ pub(crate) async fn of_principal(
 }
 
 /// `ListTargetsForPolicy`.
-pub(crate) async fn targets(
+async fn targets(
     call: Call,
     Segment(policy): Segment,
     parameters: Parameters,
@@ -136,7 +144,7 @@ pub(crate) async fn targets(
 }
 
 /// `ListPolicyPrincipals`.
-pub(crate) async fn principals(
+async fn principals(
     call: Call,
     parameters: Parameters,
     headers: HeaderMap,

@@ -7,22 +7,33 @@ use axum::{
 };
 use bytes::Bytes;
 use serde_json::json;
-use umbel_core::{
-    access::Verb,
-    catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members},
-};
+use umbel_core::catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members};
 
-use super::{AREA, Wanted, document, found, name};
+use super::{Wanted, document, found, name};
 use crate::{
     aws::{
         call::Call,
         catalog::POLICIES,
         error::{AwsError, Exception},
         input::{Parameters, Segment},
+        routes::{Route, routes},
         wire::{answer, shape},
     },
     catalog::Refused,
 };
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/policies/{name}/version" => list, Scoped(Catalog(Kind::Policy), Read);
+        POST "/policies/{name}/version" => create,
+            Scoped(Catalog(Kind::Policy), Write), ("policy", "change");
+        GET "/policies/{name}/version/{version}" => get, Scoped(Catalog(Kind::Policy), Read);
+        PATCH "/policies/{name}/version/{version}" => choose,
+            Scoped(Catalog(Kind::Policy), Write), ("policy", "change");
+        DELETE "/policies/{name}/version/{version}" => delete,
+            Scoped(Catalog(Kind::Policy), Delete), ("policy", "change");
+    }
+}
 
 /// The version that a path names.
 pub(crate) struct Named(Name, u64);
@@ -43,13 +54,12 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
 }
 
 /// `CreatePolicyVersion`.
-pub(crate) async fn create(
+async fn create(
     call: Call,
     Segment(text): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
     let wanted: Wanted = shape(&body)?;
     let (name, is_default) = (name(&text)?, parameters.flag("setAsDefault")?);
     let document = wanted.policy_document;
@@ -82,8 +92,7 @@ pub(crate) async fn create(
 }
 
 /// `GetPolicyVersion`.
-pub(crate) async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
+async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
     let (revision, versions) = found(&call, &name)?;
     let version = versions.all.get(&number);
     let version = version.ok_or_else(|| unknown(&name, number))?;
@@ -100,8 +109,7 @@ pub(crate) async fn get(call: Call, Named(name, number): Named) -> Result<Respon
 }
 
 /// `ListPolicyVersions`, the latest first.
-pub(crate) async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
+async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
     let (_, versions) = found(&call, &name(&text)?)?;
     let shown = versions.all.iter().rev().map(|(number, version)| {
         json!({
@@ -115,14 +123,12 @@ pub(crate) async fn list(call: Call, Segment(text): Segment) -> Result<Response,
 }
 
 /// `SetDefaultPolicyVersion`. Connections go on under it.
-pub(crate) async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
+async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
     revised(&call, named, Revise::Choose).await
 }
 
 /// `DeletePolicyVersion`. The default one stays.
-pub(crate) async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
-    call.may(Verb::Delete, AREA)?;
+async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
     revised(&call, named, Revise::Remove).await
 }
 

@@ -2,23 +2,31 @@
 
 use axum::response::Response;
 use serde_json::json;
-use umbel_core::{
-    access::{Area, Grant, Verb},
-    catalog::Template,
-};
+use umbel_core::{access::Grant, catalog::Template};
 
 use super::{found, named, unsigned};
-use crate::aws::{
-    call::Call,
-    catalog::TEMPLATES,
-    error::{AwsError, Exception},
-    input::Segment,
-    wire::answer,
+use crate::{
+    auth::Scope,
+    aws::{
+        call::Call,
+        catalog::TEMPLATES,
+        error::{AwsError, Exception},
+        input::Segment,
+        routes::{Route, routes},
+        wire::answer,
+    },
 };
 
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/provisioning-templates/{name}/provisioning-claim" => create,
+            Scoped(Devices, Write), ("claim", "create");
+    }
+}
+
 /// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.
-pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    if !call.may(Verb::Write, Area::Devices)?.is_whole() {
+async fn create(call: Call, scope: Scope, Segment(name): Segment) -> Result<Response, AwsError> {
+    if !scope.is_whole() {
         let why = "a claim can provision any new device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
     }

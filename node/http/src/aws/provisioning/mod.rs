@@ -2,24 +2,21 @@
 //!
 //! A body is judged when it comes and not when the first device asks by it. Its versions stand in the resource.
 
-mod claim;
-mod register;
-mod versions;
+pub(super) mod claim;
+pub(super) mod register;
+pub(super) mod versions;
 
 use std::sync::Arc;
 
 use axum::{
-    Router,
     http::header,
     response::{IntoResponse, Response},
-    routing::{any, get, post},
 };
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    access::{Area, Verb},
-    catalog::{self, Kind, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
+    catalog::{self, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
     json::{Json, Members, write_value},
 };
 
@@ -28,12 +25,12 @@ use super::{
     catalog::TEMPLATES,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
+    routes::{Route, routes},
     tags::{Tag, store},
     wire::{answer, both, shape},
 };
 use crate::{catalog::Refused, enrolment::Unsigned};
 
-const AREA: Area = Area::Catalog(Kind::Template);
 /// How often a change begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
 /// The only form in which hooks are asked.
@@ -41,28 +38,17 @@ const PAYLOAD_VERSION: &str = "2020-04-01";
 const FLEET: &str = "FLEET_PROVISIONING";
 const FIRST_CONNECT: &str = "JITP";
 
-pub(super) fn routes() -> Router {
-    Router::new()
-        .route("/provisioning-templates", get(list).post(create))
-        .route(
-            "/provisioning-templates/{name}",
-            get(describe).patch(update).delete(delete),
-        )
-        .route(
-            "/provisioning-templates/{name}/versions",
-            get(versions::list).post(versions::create),
-        )
-        .route(
-            "/provisioning-templates/{name}/versions/{version}",
-            get(versions::describe).delete(versions::delete),
-        )
-        .route(
-            "/provisioning-templates/{name}/provisioning-claim",
-            post(claim::create),
-        )
-        .route("/things", post(register::register))
-        .route("/thing-registration-tasks", any(register::no_tasks))
-        .route("/thing-registration-tasks/{*task}", any(register::no_tasks))
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/provisioning-templates" => list, Scoped(Catalog(Kind::Template), Read);
+        POST "/provisioning-templates" => create,
+            Scoped(Catalog(Kind::Template), Write), ("template", "create");
+        GET "/provisioning-templates/{name}" => describe, Scoped(Catalog(Kind::Template), Read);
+        PATCH "/provisioning-templates/{name}" => update,
+            Scoped(Catalog(Kind::Template), Write), ("template", "change");
+        DELETE "/provisioning-templates/{name}" => delete,
+            Scoped(Catalog(Kind::Template), Delete), ("template", "delete");
+    }
 }
 
 /// What `CreateProvisioningTemplate` and `UpdateProvisioningTemplate` say.
@@ -127,7 +113,6 @@ impl Said {
 
 /// `CreateProvisioningTemplate`.
 async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
     let said: Said = shape(&body)?;
     let name = named(&said.template_name)?;
     let mut spec = Members::default();
@@ -157,7 +142,6 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
 
 /// `DescribeProvisioningTemplate`.
 async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
     let name = named(&name)?;
     let resource = found(&call, &name)?;
     let (spec, versions) = read(&resource)?;
@@ -184,7 +168,6 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
 
 /// `UpdateProvisioningTemplate`.
 async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
     let name = named(&name)?;
     let said: Said = shape(&body)?;
     edit(&call, &name, |spec, versions| {
@@ -199,7 +182,6 @@ async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 
 /// `DeleteProvisioningTemplate`, with all its versions.
 async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
-    call.may(Verb::Delete, AREA)?;
     let name = named(&name)?;
     let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
     deleted.await?;

@@ -27,6 +27,7 @@ use crate::{
         catalog::{GROUPS, POLICIES},
         certificates::{known, refused},
         error::{AwsError, Exception},
+        routes::{Route, routes},
         wire::{answer, shape},
     },
     catalog::Refused,
@@ -38,6 +39,16 @@ use crate::{
 /// By which door these certificates came.
 const DOOR: &str = "aws";
 
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/things" => register, Scoped(Devices, Write), ("device", "create");
+        ANY "/thing-registration-tasks" => no_tasks,
+            Authenticated, AuditRule::ByMethod { kind: "thing-registration-task" };
+        ANY "/thing-registration-tasks/{*task}" => no_tasks,
+            Authenticated, AuditRule::ByMethod { kind: "thing-registration-task" };
+    }
+}
+
 /// What `RegisterThing` says.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -47,8 +58,7 @@ struct Said {
 }
 
 /// `RegisterThing`. If the thing cannot be made, neither is a certificate.
-pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
-    call.may(Verb::Write, Area::Devices)?;
+async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let template = Template::parse(&said.template_body);
     let template = template.map_err(|why| AwsError::invalid(format!("templateBody: {why}")))?;
@@ -109,7 +119,7 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
 }
 
 /// The family of `StartThingRegistrationTask`.
-pub(super) async fn no_tasks() -> AwsError {
+async fn no_tasks() -> AwsError {
     AwsError::invalid(
         "registration tasks are not supported, because they need S3: call RegisterThing for \
          each thing, or run `umbel ca issue --from LIST` for all",

@@ -8,22 +8,33 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_core::{
-    access::Verb,
-    catalog::{Name, Resource, TemplateVersion, TemplateVersions},
-};
+use umbel_core::catalog::{Name, Resource, TemplateVersion, TemplateVersions};
 
-use super::{AREA, TEMPLATES, edit, found, named, read, refused};
+use super::{TEMPLATES, edit, found, named, read, refused};
 use crate::{
     aws::{
         call::Call,
         error::AwsError,
         input::{Parameters, Segment},
         pagination::limit,
+        routes::{Route, routes},
         wire::{answer, both, shape},
     },
     cursor,
 };
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/provisioning-templates/{name}/versions" => list,
+            Scoped(Catalog(Kind::Template), Read);
+        POST "/provisioning-templates/{name}/versions" => create,
+            Scoped(Catalog(Kind::Template), Write), ("template", "change");
+        GET "/provisioning-templates/{name}/versions/{version}" => describe,
+            Scoped(Catalog(Kind::Template), Read);
+        DELETE "/provisioning-templates/{name}/versions/{version}" => delete,
+            Scoped(Catalog(Kind::Template), Delete), ("template", "change");
+    }
+}
 
 /// A version in a path.
 pub(super) struct Place {
@@ -56,13 +67,12 @@ struct Said {
 }
 
 /// `CreateProvisioningTemplateVersion`.
-pub(super) async fn create(
+async fn create(
     call: Call,
     Segment(name): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    call.may(Verb::Write, AREA)?;
     let name = named(&name)?;
     let said: Said = shape(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
@@ -84,8 +94,7 @@ pub(super) async fn create(
 }
 
 /// `DescribeProvisioningTemplateVersion`.
-pub(super) async fn describe(call: Call, version: Place) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
+async fn describe(call: Call, version: Place) -> Result<Response, AwsError> {
     let resource = found(&call, &version.template)?;
     let (_, versions) = read(&resource)?;
     let version = versions.get(version.number).map_err(refused)?;
@@ -94,12 +103,11 @@ pub(super) async fn describe(call: Call, version: Place) -> Result<Response, Aws
 }
 
 /// `ListProvisioningTemplateVersions`, in the order of their numbers.
-pub(super) async fn list(
+async fn list(
     call: Call,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    call.may(Verb::Read, AREA)?;
     let limit = limit(&parameters, "maxResults")?;
     let after = parameters.next_token()?;
     let after = after.map(|after| after.parse::<u64>()).transpose();
@@ -118,8 +126,7 @@ pub(super) async fn list(
 }
 
 /// `DeleteProvisioningTemplateVersion`.
-pub(super) async fn delete(call: Call, version: Place) -> Result<Response, AwsError> {
-    call.may(Verb::Delete, AREA)?;
+async fn delete(call: Call, version: Place) -> Result<Response, AwsError> {
     let deleted = edit(&call, &version.template, |_, versions| {
         versions.remove(version.number).map_err(refused)
     });

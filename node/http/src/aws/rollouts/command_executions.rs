@@ -36,6 +36,7 @@ use crate::{
         input::{self, Parameters, Segment},
         names::{self, name_of},
         pagination::Marked,
+        routes::{Route, routes},
         wire::{answer, both, moment, one_of, shape},
     },
 };
@@ -43,6 +44,15 @@ use crate::{
 /// How long a device has, if nobody says, and at most (AWS: the same).
 const SECONDS: u64 = 10;
 const SECONDS_MAX: u64 = 43_200;
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/command-executions" => start_or_list, InHandler, ("execution", "create");
+        GET "/command-executions/{name}" => get, Scoped(Devices, Read);
+        DELETE "/command-executions/{name}" => delete,
+            Scoped(Devices, Write), ("execution", "delete");
+    }
+}
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -84,7 +94,7 @@ impl Between {
 }
 
 /// `StartCommandExecution` and `ListCommandExecutions` have the same method and path.
-pub(super) async fn start_or_list(
+async fn start_or_list(
     call: Call,
     parameters: Parameters,
     body: Bytes,
@@ -154,7 +164,7 @@ fn id(call: &Call, token: Option<String>) -> Result<Name, AwsError> {
 }
 
 /// `GetCommandExecution`.
-pub(super) async fn get(
+async fn get(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,
@@ -191,7 +201,7 @@ fn result(said: &str) -> Option<Value> {
 }
 
 /// `DeleteCommandExecution`, of one that has finished. One that is not there is gone already.
-pub(super) async fn delete(
+async fn delete(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,

@@ -2,28 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use axum::{
-    Router,
-    response::Response,
-    routing::{get, post},
-};
+use axum::response::Response;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    access::Verb::{Read, Write},
     catalog::{Name, Resource, Verb},
     execution::Command,
 };
 
-use super::{command_executions, command_template::Template};
+use super::command_template::Template;
 use crate::aws::{
     call::Call,
     catalog::{COMMANDS, named, read, spec, value},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     pagination::Marked,
+    routes::{Route, routes},
     tags::{Tag, entries},
     wire::{answer, both, one_of, shape, strip},
 };
@@ -31,21 +27,17 @@ use crate::aws::{
 /// The other one is for vehicles.
 pub(super) const NAMESPACE: &str = "AWS-IoT";
 
-pub(crate) fn routes() -> Router {
-    Router::new()
-        .route("/commands", get(list))
-        .route(
-            "/commands/{name}",
-            get(describe).put(create).patch(update).delete(delete),
-        )
-        .route(
-            "/command-executions",
-            post(command_executions::start_or_list),
-        )
-        .route(
-            "/command-executions/{name}",
-            get(command_executions::get).delete(command_executions::delete),
-        )
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/commands" => list, Scoped(Catalog(Kind::Command), Read);
+        GET "/commands/{name}" => describe, Scoped(Catalog(Kind::Command), Read);
+        PUT "/commands/{name}" => create,
+            Scoped(Catalog(Kind::Command), Write), ("command", "create");
+        PATCH "/commands/{name}" => update,
+            Scoped(Catalog(Kind::Command), Write), ("command", "change");
+        DELETE "/commands/{name}" => delete,
+            Scoped(Catalog(Kind::Command), Write), ("command", "delete");
+    }
 }
 
 /// What `CreateCommand` and `UpdateCommand` say, beside a [`Template`].
@@ -69,7 +61,6 @@ struct Payload {
 
 /// `CreateCommand`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    COMMANDS.need(&call, Write)?;
     let (name, said, template): (_, Said, Template) = (named(&id)?, shape(&body)?, shape(&body)?);
     one_of("namespace", said.namespace.as_deref(), &[NAMESPACE])?;
     if said.payload.content.is_some() == template.is_there() {
@@ -96,7 +87,6 @@ async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 
 /// `GetCommand`.
 async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    COMMANDS.need(&call, Read)?;
     let (name, resource) = COMMANDS.known(&call, &id)?;
     let template = Template::of(&resource)?;
     let payload = if template.is_there() {
@@ -114,7 +104,6 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
 
 /// `UpdateCommand`.
 async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    COMMANDS.need(&call, Write)?;
     let (name, _) = COMMANDS.known(&call, &id)?;
     let said: Said = shape(&body)?;
     let patch = spec(&json!({
@@ -131,7 +120,6 @@ async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 
 /// `DeleteCommand`: at once, as executions have their own copy. One that is not there is gone already.
 async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> {
-    COMMANDS.need(&call, Write)?;
     match COMMANDS
         .change(&call, &named(&id)?, Verb::Delete, None)
         .await
@@ -143,7 +131,6 @@ async fn delete(call: Call, Segment(id): Segment) -> Result<Response, AwsError> 
 
 /// `ListCommands`.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    COMMANDS.need(&call, Read)?;
     one_of("namespace", parameters.get("namespace"), &[NAMESPACE])?;
     let mut all = COMMANDS.all(&call);
     if let Some(wanted) = parameters.get("commandParameterName") {

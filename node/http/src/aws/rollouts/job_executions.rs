@@ -16,18 +16,33 @@ use umbel_core::{
 use super::{
     executions::{ask, listing, page, reached, unknown},
     jobs::Job,
-    jobs_data::Asking,
+    jobs_data::{ALL, Asking, ONE},
 };
 use crate::aws::{
     call::Call,
     catalog::JOBS,
     error::AwsError,
     input::{self, Parameters, Segment, Segments},
+    routes::{Route, routes},
     wire::{answer, both, shape},
 };
 
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/jobs/{name}/things" => of_job, Scoped(Catalog(Kind::Rollout), Read);
+        GET ALL => of_either_plane, InHandler;
+        GET ONE => of_either_plane, InHandler;
+        PUT ONE => of_either_plane, InHandler, ("execution", "start");
+        POST ONE => of_either_plane, InHandler, ("execution", "change");
+        PUT "/things/{id}/jobs/{name}/cancel" => cancel,
+            Scoped(Catalog(Kind::Rollout), Write), ("execution", "cancel");
+        DELETE "/things/{id}/jobs/{name}/executionNumber/{number}" => delete,
+            Scoped(Catalog(Kind::Rollout), Write), ("execution", "delete");
+    }
+}
+
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.
-pub(super) async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsError> {
+async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsError> {
     let verb = if asking.method == Method::GET {
         Read
     } else {
@@ -64,7 +79,7 @@ pub(super) async fn of_either_plane(call: Call, asking: Asking) -> Result<Respon
 }
 
 /// `ListJobExecutionsForJob`.
-pub(super) async fn of_job(
+async fn of_job(
     call: Call,
     Segment(id): Segment,
     parameters: Parameters,
@@ -74,7 +89,7 @@ pub(super) async fn of_job(
 }
 
 /// `CancelJobExecution`.
-pub(super) async fn cancel(
+async fn cancel(
     call: Call,
     Segments((thing, job)): Segments<(String, String)>,
     parameters: Parameters,
@@ -86,7 +101,6 @@ pub(super) async fn cancel(
         expected_version: Option<u64>,
         status_details: Option<Value>,
     }
-    JOBS.need(&call, Write)?;
     let device = reached(&call, Write, &input::thing(&thing)?).await?;
     let said: Said = shape(&body)?;
     let request = Request::Cancel {
@@ -100,12 +114,11 @@ pub(super) async fn cancel(
 }
 
 /// `DeleteJobExecution`.
-pub(super) async fn delete(
+async fn delete(
     call: Call,
     Segments((thing, job, number)): Segments<(String, String, String)>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    JOBS.need(&call, Write)?;
     let device = reached(&call, Write, &input::thing(&thing)?).await?;
     let request = Request::Delete {
         source: found(&call, &device, &job, Some(&number)).await?.key.source,

@@ -2,11 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::{
-    Router,
-    response::Response,
-    routing::{self, get, post, put},
-};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,21 +19,23 @@ use umbel_core::{
 use super::{
     executions::reached,
     job_config::{self, Pace},
-    job_executions,
     job_schedule::Scheduling,
-    jobs_data::{ALL, ONE},
-};
-use crate::aws::{
-    call::Call,
-    catalog::{GROUPS, JOBS, named, read, spec, value},
-    error::{AwsError, Exception},
-    input::{self, Parameters, Segment},
-    names::name_of,
-    pagination::Marked,
-    tags::{Tag, entries},
-    wire::{answer, both, one_of, shape},
 };
 use crate::visibility;
+use crate::{
+    auth::Scope,
+    aws::{
+        call::Call,
+        catalog::{GROUPS, JOBS, named, read, spec, value},
+        error::{AwsError, Exception},
+        input::{self, Parameters, Segment},
+        names::name_of,
+        pagination::Marked,
+        routes::{Route, routes},
+        tags::{Tag, entries},
+        wire::{answer, both, one_of, shape},
+    },
+};
 
 const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
 const STATUSES: [&str; 5] = [
@@ -50,28 +48,21 @@ const STATUSES: [&str; 5] = [
 /// Most targets in one call (AWS: the same).
 const TARGETS_MAX: usize = 100;
 
-pub(crate) fn routes() -> Router {
-    let shared = job_executions::of_either_plane;
-    Router::new()
-        .route("/jobs", get(list))
-        .route(
-            "/jobs/{name}",
-            get(describe).put(create).patch(update).delete(delete),
-        )
-        .route("/jobs/{name}/job-document", get(document))
-        .route("/jobs/{name}/cancel", put(cancel))
-        .route("/jobs/{name}/targets", post(associate))
-        .route("/jobs/{name}/things", get(job_executions::of_job))
-        .route(ALL, get(shared))
-        .route(ONE, get(shared).put(shared).post(shared))
-        .route(
-            "/things/{id}/jobs/{name}/cancel",
-            put(job_executions::cancel),
-        )
-        .route(
-            "/things/{id}/jobs/{name}/executionNumber/{number}",
-            routing::delete(job_executions::delete),
-        )
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/jobs" => list, Scoped(Catalog(Kind::Rollout), Read);
+        GET "/jobs/{name}" => describe, Scoped(Catalog(Kind::Rollout), Read);
+        PUT "/jobs/{name}" => create, Scoped(Catalog(Kind::Rollout), Write), ("rollout", "create");
+        PATCH "/jobs/{name}" => update,
+            Scoped(Catalog(Kind::Rollout), Write), ("rollout", "change");
+        DELETE "/jobs/{name}" => delete,
+            Scoped(Catalog(Kind::Rollout), Write), ("rollout", "delete");
+        GET "/jobs/{name}/job-document" => document, Scoped(Catalog(Kind::Rollout), Read);
+        PUT "/jobs/{name}/cancel" => cancel,
+            Scoped(Catalog(Kind::Rollout), Write), ("rollout", "abort");
+        POST "/jobs/{name}/targets" => associate,
+            Scoped(Catalog(Kind::Rollout), Write), ("rollout", "change");
+    }
 }
 
 /// What the calls say that make or change a job, beside its [`Pace`].
@@ -269,7 +260,6 @@ fn heading(call: &Call, name: &Name, description: Option<&str>) -> Value {
 
 /// `CreateJob`.
 async fn create(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    JOBS.need(&call, Write)?;
     let (name, said, pace): (_, Said, Pace) = (named(&id)?, shape(&body)?, shape(&body)?);
     let selection = one_of(
         "targetSelection",
@@ -327,7 +317,6 @@ async fn document(call: Call, Segment(id): Segment) -> Result<Response, AwsError
 
 /// `UpdateJob`.
 async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
-    JOBS.need(&call, Write)?;
     let job = Job::known(&call, &id)?;
     job.check_open()?;
     let mut patch = shape::<Pace>(&body)?.patch()?;
@@ -342,7 +331,6 @@ async fn update(call: Call, Segment(id): Segment, body: Bytes) -> Result<Respons
 async fn associate(call: Call, Segment(id): Segment, body: Bytes) -> Result<Response, AwsError> {
     /// The driver changes a rollout, too, and so may other callers.
     const ATTEMPTS: usize = 8;
-    JOBS.need(&call, Write)?;
     let said: Said = shape(&body)?;
     for _ in 0..ATTEMPTS {
         let job = Job::known(&call, &id)?;
@@ -379,7 +367,6 @@ async fn cancel(
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
-    JOBS.need(&call, Write)?;
     let said: Said = shape(&body)?;
     let which = if parameters.flag("force")? {
         Cancel::All
@@ -402,7 +389,6 @@ async fn delete(
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    JOBS.need(&call, Write)?;
     let job = Job::known(&call, &id)?;
     if !parameters.flag("force")? && job.rollout.status.state.is_live() {
         let why = "The job is IN_PROGRESS: cancel it first, or use force.";
@@ -412,8 +398,7 @@ async fn delete(
 }
 
 /// `ListJobs`: the newest first.
-async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let scope = call.may(Read, Area::Catalog(JOBS.kind))?;
+async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
     let hidden = visibility::hidden(call.backend.as_ref(), &scope, JOBS.kind).await?;
     let wanted = Marked::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;

@@ -1,12 +1,12 @@
 //! AWS jobs and commands, with their executions.
 
-mod command_executions;
+pub(super) mod command_executions;
 mod command_parameters;
 mod command_template;
 pub(super) mod commands;
 mod executions;
 mod job_config;
-mod job_executions;
+pub(super) mod job_executions;
 mod job_schedule;
 pub(super) mod jobs;
 pub(super) mod jobs_data;

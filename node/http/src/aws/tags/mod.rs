@@ -22,10 +22,19 @@ use super::{
     certificates::cas,
     error::AwsError,
     input::{self, Parameters},
+    routes::{Route, routes},
     things::{edit, found},
     wire::{answer, shape},
 };
 use crate::audit::Change;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/tags" => list, InHandler;
+        POST "/tags" => add, InHandler, ("tag", "change");
+        POST "/untag" => remove, InHandler, ("tag", "delete");
+    }
+}
 
 /// A tag as AWS writes it.
 #[derive(Debug, Default, Deserialize)]
@@ -95,14 +104,14 @@ fn is_annotated(sort: Sort) -> bool {
 }
 
 /// `TagResource`.
-pub(super) async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tags = entries(&said.tags).map(|(name, value)| (name, Value::from(value)));
     change(&call, &said.resource_arn, tags.collect()).await
 }
 
 /// `UntagResource`. A tag that is not there is gone already.
-pub(super) async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
+async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let said: Said = shape(&body)?;
     let tags = said.tag_keys.into_iter().map(|name| (name, Value::Null));
     change(&call, &said.resource_arn, tags.collect()).await
@@ -150,7 +159,7 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
 }
 
 /// `ListTagsForResource`: all of them at once.
-pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let arn = parameters.get("resourceArn");
     let arn = arn.ok_or_else(|| AwsError::invalid("resourceArn is missing"))?;
     let tags = match Tagged::of_arn(arn)? {

@@ -68,9 +68,10 @@ struct What {
 ///
 /// The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
 /// unreachable during a CSV export, the server aborts the connection.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/export",
+    permission = Scoped(Devices, Read),
     operation_id = "exportHistory",
     tag = "history",
     params(What, Which, Wanted, During, Steps),
