@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use umbel_testbed::http;
 use umbel_tests::{Answer, Cluster, Member, PATIENCE, Session, eventually};
 
 fn ask(node: &Member, token: &str, request: &str, body: &Value) -> Answer {
@@ -78,11 +79,11 @@ fn clusters(bytes: &[u8]) -> (u32, Vec<([u32; 4], String)>) {
 
 /// The messages of a filter, once it is subscribed to.
 fn watch(node: &Member, token: &str, filter: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut stream = node.inside(|| TcpStream::connect(node.at("http"))).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let head = format!("GET /api/v1/messages?filter={filter} HTTP/1.0\r\nHost: localhost");
-    write!(stream, "{head}\r\nAuthorization: Bearer {token}\r\n\r\n").unwrap();
-    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let path = format!("/api/v1/messages?filter={filter}");
+    let bearer = format!("Bearer {token}");
+    let stream =
+        node.inside(|| http::stream(node.at("http"), &path, &[("Authorization", &bearer)]));
+    let mut lines = stream.unwrap().lines().map(Result::unwrap);
     assert!(lines.any(|line| line == ": subscribed"));
     lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok())
 }

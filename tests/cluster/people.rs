@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use umbel_testbed::http;
 use umbel_tests::{Answer, Cluster, Member, eventually};
 
 const PASSWORD: &str = "correct horse battery";
@@ -25,13 +26,9 @@ fn ask(node: &Member, method: &str, path: &str, body: &Value) -> Answer {
 
 /// An event stream that has begun.
 fn stream(node: &Member, cookie: &str) -> BufReader<TcpStream> {
-    let stream = node.inside(|| TcpStream::connect(node.at("http")));
+    let stream =
+        node.inside(|| http::stream(node.at("http"), "/api/v1/events", &[("Cookie", cookie)]));
     let mut stream = stream.unwrap();
-    let patience = Some(Duration::from_secs(30));
-    stream.set_read_timeout(patience).unwrap();
-    let head = "GET /api/v1/events HTTP/1.0\r\nHost: localhost";
-    write!(stream, "{head}\r\nCookie: {cookie}\r\n\r\n").unwrap();
-    let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while !line.starts_with(": umbel") {
         line.clear();

@@ -1,11 +1,11 @@
 //! The event stream of the API.
 
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
+    io::{BufRead as _, BufReader},
     net::{SocketAddr, TcpStream},
 };
 
-use crate::PATIENCE;
+use umbel_testbed::http;
 
 /// An open event stream.
 pub struct Events(BufReader<TcpStream>);
@@ -13,14 +13,7 @@ pub struct Events(BufReader<TcpStream>);
 impl Events {
     /// Opens it with more headers, and waits until it is there: what happens later is in it.
     pub fn open(server: SocketAddr, headers: &[(&str, &str)]) -> Self {
-        let mut stream = TcpStream::connect(server).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut request = "GET /api/v1/events HTTP/1.1\r\nHost: localhost\r\n".to_owned();
-        for (name, value) in headers {
-            request = format!("{request}{name}: {value}\r\n");
-        }
-        write!(stream, "{request}\r\n").unwrap();
-        let mut events = Self(BufReader::new(stream));
+        let mut events = Self(http::stream(server, "/api/v1/events", headers).unwrap());
         let status = events.line();
         assert!(status.contains(" 200 "), "{status}");
         while !events.line().starts_with(": umbel") {}
@@ -53,8 +46,6 @@ impl Events {
 
     /// Everything that comes until the server ends the stream.
     pub fn rest(mut self) -> Vec<String> {
-        let lines = std::iter::from_fn(|| self.next_line());
-        // The connection outlives the stream, whose last chunk is empty.
-        lines.take_while(|line| line != "0").collect()
+        std::iter::from_fn(|| self.next_line()).collect()
     }
 }

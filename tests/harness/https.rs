@@ -10,6 +10,7 @@ use std::{
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
+use umbel_testbed::http;
 
 use crate::{Answer, Node, PATIENCE, mqtt::tls_config_with};
 
@@ -18,7 +19,7 @@ use crate::{Answer, Node, PATIENCE, mqtt::tls_config_with};
 pub struct Https {
     server: SocketAddr,
     tls: Arc<ClientConfig>,
-    header: String,
+    header: Option<(String, String)>,
 }
 
 /// One request on its own connection.
@@ -34,7 +35,7 @@ impl Https {
         Self {
             server,
             tls: tls_config_with(ca, identity),
-            header: String::new(),
+            header: None,
         }
     }
 
@@ -54,33 +55,26 @@ impl Https {
     #[must_use]
     pub fn with_header(&self, name: &str, value: &str) -> Self {
         Self {
-            header: format!("{name}: {value}\r\n"),
+            header: Some((name.to_owned(), value.to_owned())),
             ..self.clone()
         }
     }
 
     /// Sends the head of a request to a path below `/api/v1`. The body of `length` bytes is left to the caller.
     pub fn begin(&self, method: &str, path: &str, length: usize) -> Exchange {
-        let socket = TcpStream::connect(self.server).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        socket.set_nodelay(true).unwrap();
-        let name = "localhost".try_into().unwrap();
-        let tls = ClientConnection::new(Arc::clone(&self.tls), name).unwrap();
-        let mut exchange = Exchange {
-            stream: StreamOwned::new(tls, socket),
-            received: Vec::new(),
-        };
-        let patch = if method == "PATCH" {
-            "merge-patch+"
+        let content_type = if method == "PATCH" {
+            "application/merge-patch+json"
         } else {
-            ""
+            "application/json"
         };
-        let head = format!(
-            "{method} /api/v1/{path} HTTP/1.0\r\nHost: localhost\r\n{}Content-Type: application/{patch}json\r\nContent-Length: {length}\r\n\r\n",
+        let mut headers = vec![("Content-Type", content_type)];
+        headers.extend(
             self.header
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str())),
         );
-        exchange.send(head.as_bytes());
-        exchange
+        let path = format!("/api/v1/{path}");
+        Exchange::begin(self.server, &self.tls, (method, &path), &headers, length)
     }
 
     /// Sends a request and reads the response. A null body is no body.
@@ -119,6 +113,27 @@ impl Read for Exchange {
 }
 
 impl Exchange {
+    /// Connects and sends the head of a request whose body has `length` bytes.
+    pub fn begin(
+        server: SocketAddr,
+        tls: &Arc<ClientConfig>,
+        (method, path): (&str, &str),
+        headers: &[(&str, &str)],
+        length: usize,
+    ) -> Self {
+        let socket = TcpStream::connect(server).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_nodelay(true).unwrap();
+        let name = "localhost".try_into().unwrap();
+        let tls = ClientConnection::new(Arc::clone(tls), name).unwrap();
+        let mut exchange = Self {
+            stream: StreamOwned::new(tls, socket),
+            received: Vec::new(),
+        };
+        exchange.send(http::head("localhost", method, path, headers, length).as_bytes());
+        exchange
+    }
+
     /// Sends more of the body. The server may have answered and closed the connection already.
     pub fn send(&mut self, bytes: &[u8]) {
         drop(self.stream.write_all(bytes));
@@ -133,13 +148,18 @@ impl Exchange {
     }
 
     /// Reads the response to its end. Panics if the server keeps it open.
-    pub fn finish(mut self) -> Answer {
+    pub fn finish(self) -> Answer {
+        self.try_finish().unwrap()
+    }
+
+    /// Like [`Self::finish`]. Returns `None` if there is no response, as after a rejected TLS handshake.
+    pub fn try_finish(mut self) -> Option<Answer> {
         let (began, mut chunk) = (std::time::Instant::now(), [0; 4096]);
         while let Ok(count @ 1..) = self.read(&mut chunk) {
             self.received.extend(&chunk[..count]);
             assert!(began.elapsed() < PATIENCE, "the response does not end");
         }
         assert!(began.elapsed() < PATIENCE, "the response does not end");
-        Answer::parse(&self.received).unwrap()
+        Answer::parse(&self.received)
     }
 }

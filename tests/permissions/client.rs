@@ -15,7 +15,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use umbel_core::time::Timestamp;
-use umbel_tests::{Answer, PATIENCE};
+use umbel_tests::{Answer, Exchange, PATIENCE};
 
 /// Trusts the CA in `ca`, and presents the certificate and key of `identity`.
 pub(super) fn tls(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
@@ -45,21 +45,9 @@ pub(super) fn https(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<Answer> {
-    let socket = TcpStream::connect(server).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.set_nodelay(true).unwrap();
-    let session = ClientConnection::new(Arc::clone(tls), "localhost".try_into().unwrap());
-    let mut stream = StreamOwned::new(session.unwrap(), socket);
-    let mut request = format!("{method} {target} HTTP/1.0\r\nHost: localhost\r\n");
-    for (name, value) in headers {
-        write!(request, "{name}: {value}\r\n").unwrap();
-    }
-    write!(request, "Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = Vec::new();
-    // A server may close without a TLS alert.
-    drop(stream.read_to_end(&mut answer));
-    Answer::parse(&answer)
+    let mut exchange = Exchange::begin(server, tls, (method, target), headers, body.len());
+    exchange.send(body.as_bytes());
+    exchange.try_finish()
 }
 
 /// The `X-Amz-Date` and `Authorization` headers of a request. The query must be sorted and need no escaping.

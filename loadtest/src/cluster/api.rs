@@ -4,29 +4,20 @@ use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
+use umbel_testbed::http::KeepAlive;
 
-use crate::{client::PATIENCE, worker::http};
+use crate::client::PATIENCE;
 
 /// Before a request that was refused is sent again.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// The API of one node.
-pub(crate) struct Api {
-    server: SocketAddr,
-    stream: Option<TcpStream>,
-}
+pub(crate) struct Api(KeepAlive);
 
 impl Api {
     pub(crate) const fn new(server: SocketAddr) -> Self {
-        Self {
-            server,
-            stream: None,
-        }
+        Self(KeepAlive::new(server))
     }
 
     /// The body of the answer to a request below `/api/v1/`. One that fails is sent again for a while, which counts as its time.
@@ -41,14 +32,19 @@ impl Api {
         path: &str,
         body: &str,
     ) -> Result<Vec<u8>> {
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let headers = [("Content-Type", "application/json")];
         let began = Instant::now();
         loop {
-            let answer = timeout(PATIENCE, self.exchange(&request)).await;
+            let attempt = async {
+                let response = self.0.request(method, path, &headers, body).await?;
+                ensure!(
+                    (200..300).contains(&response.status),
+                    "HTTP status {}",
+                    response.status
+                );
+                Ok(response.body)
+            };
+            let answer = timeout(PATIENCE, attempt).await;
             match answer.context("no answer").flatten() {
                 Err(_) if began.elapsed() < PATIENCE => sleep(AGAIN).await,
                 answer => return answer.with_context(|| format!("{method} {path}")),
@@ -92,20 +88,5 @@ impl Api {
             );
             sleep(every).await;
         }
-    }
-
-    async fn exchange(&mut self, request: &str) -> Result<Vec<u8>> {
-        let mut stream = match self.stream.take() {
-            Some(stream) => stream,
-            None => TcpStream::connect(self.server).await?,
-        };
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::with_capacity(4 << 10);
-        while http::read(&answer)?.is_none() {
-            ensure!(stream.read_buf(&mut answer).await? > 0, "the node hung up");
-        }
-        self.stream = Some(stream);
-        let head = answer.windows(4).position(|end| end == b"\r\n\r\n");
-        Ok(answer.split_off(head.context("no head")? + 4))
     }
 }

@@ -1,7 +1,7 @@
-//! As much HTTP as a question to a node needs: one request a connection, from threads and from tasks.
+//! The HTTP client of the tests, the chaos campaigns and the load test.
 
 use std::{
-    io::{self, Read as _, Write as _},
+    io::{self, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
@@ -63,21 +63,35 @@ impl Answer {
     }
 }
 
-/// HTTP/1.0, so that the answer ends with the connection.
-fn written(
+/// Encodes the head of a request whose body has `length` bytes. It uses HTTP/1.0, so the response ends with the connection.
+pub fn head(
+    host: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    length: usize,
+) -> String {
+    let fields = header_lines(host, headers, length);
+    format!("{method} {path} HTTP/1.0\r\n{fields}")
+}
+
+fn header_lines(host: &str, headers: &[(&str, &str)], length: usize) -> String {
+    let length = length.to_string();
+    let required = [("Host", host), ("Content-Length", length.as_str())];
+    let all = required.iter().chain(headers);
+    let lines = all.flat_map(|&(name, value)| [name, ": ", value, "\r\n"]);
+    lines.chain(["\r\n"]).collect()
+}
+
+fn encode(
     server: SocketAddr,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> Vec<u8> {
-    let mut request = format!("{method} {path} HTTP/1.0\r\nHost: {server}\r\n");
-    for (name, value) in headers {
-        request = format!("{request}{name}: {value}\r\n");
-    }
-    let mut request = format!("{request}Content-Length: {}\r\n\r\n", body.len()).into_bytes();
-    request.extend(body);
-    request
+    let head = head(&server.to_string(), method, path, headers, body.len());
+    [head.as_bytes(), body].concat()
 }
 
 fn no_answer() -> io::Error {
@@ -94,7 +108,7 @@ pub fn request(
 ) -> io::Result<Answer> {
     let mut stream = TcpStream::connect(server)?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(&written(server, method, path, headers, body))?;
+    stream.write_all(&encode(server, method, path, headers, body))?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;
     Answer::parse(&answer).ok_or_else(no_answer)
@@ -109,7 +123,7 @@ pub async fn ask(
     body: &[u8],
 ) -> io::Result<Answer> {
     let mut stream = tokio::net::TcpStream::connect(server).await?;
-    let request = written(server, method, path, headers, body);
+    let request = encode(server, method, path, headers, body);
     stream.write_all(&request).await?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await?;
@@ -122,6 +136,71 @@ pub async fn get(server: SocketAddr, path: &str) -> Result<Answer> {
     let answer = answer.with_context(|| format!("{path}: no HTTP answer"))??;
     ensure!(answer.status == 200, "{path}: {}", answer.status);
     Ok(answer)
+}
+
+/// Sends a GET request and returns the unread response, including its head. For event streams.
+pub fn stream(
+    server: SocketAddr,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> io::Result<BufReader<TcpStream>> {
+    let mut stream = TcpStream::connect(server)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(&encode(server, "GET", path, headers, b""))?;
+    Ok(BufReader::new(stream))
+}
+
+/// A client that reuses its connection, so that many requests do not exhaust the local ports.
+pub struct KeepAlive {
+    server: SocketAddr,
+    idle: Option<tokio::net::TcpStream>,
+}
+
+impl KeepAlive {
+    pub const fn new(server: SocketAddr) -> Self {
+        Self { server, idle: None }
+    }
+
+    /// Sends a request. After an error or a cancellation, the next request reconnects. A chunked response is an error.
+    pub async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Result<Answer> {
+        let mut stream = match self.idle.take() {
+            Some(stream) => stream,
+            None => tokio::net::TcpStream::connect(self.server).await?,
+        };
+        let fields = header_lines("localhost", headers, body.len());
+        let request = format!("{method} {path} HTTP/1.1\r\n{fields}{body}");
+        stream.write_all(request.as_bytes()).await?;
+        let mut read_more = async |buffer: &mut Vec<u8>| {
+            ensure!(
+                stream.read_buf(buffer).await? > 0,
+                "the server closed the connection"
+            );
+            Ok(())
+        };
+        let mut received = Vec::with_capacity(4 << 10);
+        let mut response = loop {
+            read_more(&mut received).await?;
+            if let Some(response) = Answer::parse(&received) {
+                break response;
+            }
+        };
+        ensure!(
+            response.header("transfer-encoding").is_none(),
+            "the response is chunked"
+        );
+        let length: usize = response.header("content-length").unwrap_or("0").parse()?;
+        while response.body.len() < length {
+            read_more(&mut response.body).await?;
+        }
+        self.idle = Some(stream);
+        Ok(response)
+    }
 }
 
 /// The sum of a metric's series on a page of `/metrics` whose text contains `labels`.
