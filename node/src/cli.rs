@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use umbel_ctl::{
-    ca::CaArgs,
     commands::{
         Asker, Connection, CtlArgs,
-        people::{self, TokenArgs},
+        certificates::ca::CaArgs,
+        provisioning::device::ProvisionArgs,
+        users::{self, TokenArgs},
     },
-    device::DeviceArgs,
     help::{self, Shell},
 };
 
@@ -55,7 +55,7 @@ pub enum Command {
     /// Manage CAs and issue certificates.
     Ca(CaArgs),
     /// On a device: provision it or renew its certificate. To manage the registry, use `umbel ctl device`.
-    Device(DeviceArgs),
+    Device(ProvisionArgs),
     /// Validate or show a node's configuration file. For device configurations, use `umbel ctl configuration`.
     Config(ConfigArgs),
     /// Manage API users, and hash passwords for apps.
@@ -232,7 +232,7 @@ pub enum UserCommand {
     Hash,
     /// Subcommands that call a node's API.
     #[command(flatten)]
-    People(people::UserCommand),
+    People(users::UserCommand),
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
 use umbel_ctl::{
-    ca, commands, device, help,
+    commands::{self, certificates::ca, provisioning::device},
+    help,
     output::{complain, complain_in_json, error_chain, say},
     password,
 };
@@ -80,11 +81,11 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Completion { shell } => say(help::completion(shell, Cli::documented())),
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
-        Command::Token(args) => return commands::people::token(args).await,
+        Command::Token(args) => return commands::users::token(args).await,
         Command::User(args) => match args.command {
             UserCommand::Hash => password::hash_typed().and_then(say),
             UserCommand::People(command) => {
-                return commands::people::user(&args.asker, command).await;
+                return commands::users::user(&args.asker, command).await;
             },
         },
     };

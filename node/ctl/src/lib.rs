@@ -7,10 +7,8 @@ use std::process::ExitCode;
 
 use futures_util::future::LocalBoxFuture;
 
-pub mod ca;
 mod clock;
 pub mod commands;
-pub mod device;
 pub mod help;
 pub mod output;
 pub mod ownership;

@@ -11,7 +11,7 @@ use super::{
     client::{Client, Method},
     failure::Failure,
     noted,
-    page::Page,
+    pagination::Page,
     print,
     show::{Style, cell, items, members, text},
     table::{Cell, Color, columns, pairs},

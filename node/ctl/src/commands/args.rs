@@ -1,31 +1,43 @@
 //! The nouns and global options of `umbel ctl`.
 
-use std::{convert::Infallible, ffi::OsString, path::PathBuf, str::FromStr, time::Duration};
+use std::{
+    convert::Infallible,
+    ffi::OsString,
+    fmt::Display,
+    io::{Read, stdin},
+    path::PathBuf,
+    str::FromStr,
+    time::Duration,
+};
 
 use clap::{Args, Subcommand, ValueEnum};
+use umbel_core::{json::Json, text};
 
 use super::{
     alerts::{AlertArgs, ChannelCommand},
     audit::AuditFilter,
     catalog::{ResourceCommand, Verb},
     certificates::CertificateCommand,
+    client::read_json,
+    clients::ClientCommand,
     cluster::{ClusterCommand, NodeCommand, ShardCommand},
-    config::ConfigurationCommand,
+    configurations::ConfigurationCommand,
+    connection::{Connection, GLOBAL_OPTIONS},
     controllers::ControllerCommand,
     devices::args::DeviceArgs,
+    diagnostics::TraceArgs,
     events::EventArgs,
+    failure::Failure,
     history::HistoryCommand,
     legacy::Legacy,
-    list_sync::EnrollmentArgs,
-    mqtt_clients::ClientCommand,
+    lists::EnrollmentArgs,
     profiles::ProfileCommand,
     provisioning::ProvisioningCommand,
     rollouts::{CommandArgs, RolloutCommand},
+    shadows::ShadowCommand,
     sinks::SinkCommand,
     sites::SiteArgs,
     streams::StreamCommand,
-    target::{Connection, GLOBAL_OPTIONS},
-    trace::TraceArgs,
 };
 
 /// Inspect and manage a running node through its API.
@@ -233,53 +245,6 @@ pub enum ReplaceAfter {
     Span(Duration),
 }
 
-/// Subcommands of `umbel ctl shadow`.
-#[derive(Clone, Debug, Subcommand)]
-pub enum ShadowCommand {
-    /// List the names of a device's shadows.
-    List {
-        /// Device ID.
-        device: String,
-    },
-    /// Delete a shadow.
-    Delete {
-        /// Device ID.
-        device: String,
-        /// Shadow name. The default is the classic shadow.
-        #[arg(default_value = "$classic")]
-        name: String,
-    },
-    /// Show a shadow.
-    Get {
-        /// Device ID.
-        device: String,
-        /// Shadow name. The default is the classic shadow.
-        #[arg(default_value = "$classic")]
-        name: String,
-    },
-    /// Merge an update into a shadow.
-    #[command(alias = "edit", group = clap::ArgGroup::new("sections").required(true).multiple(true))]
-    Set {
-        /// Device ID.
-        device: String,
-        /// Shadow name. The default is the classic shadow.
-        #[arg(default_value = "$classic")]
-        name: String,
-        /// Desired state: a JSON object, @FILE, or - for standard input. null clears the state.
-        #[arg(long, group = "sections", value_name = "JSON")]
-        desired: Option<ShadowText>,
-        /// Reported state, as a device would send it.
-        #[arg(long, group = "sections", value_name = "JSON")]
-        reported: Option<ShadowText>,
-        /// Update only if the shadow has this version.
-        #[arg(long, value_name = "VERSION")]
-        if_version: Option<u64>,
-        /// Replace the whole shadow instead of merging.
-        #[arg(long)]
-        replace: bool,
-    },
-}
-
 /// Where JSON comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShadowText {
@@ -327,4 +292,32 @@ pub(super) fn limit(text: &str) -> Result<usize, String> {
 pub(super) fn assignment(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
+}
+
+impl ShadowText {
+    /// The JSON object that was given, in place or in a file.
+    pub(super) fn read(&self, section: &str) -> Result<Json, Failure> {
+        let shown =
+            |place: &dyn Display, error: &dyn Display| Failure::Usage(format!("{place}: {error}"));
+        let bytes = match self {
+            Self::Json(text) => text.clone().into_bytes(),
+            Self::File(path) => {
+                std::fs::read(path).map_err(|error| shown(&path.display(), &error))?
+            },
+            Self::Input => {
+                let mut bytes = Vec::new();
+                let read = stdin().read_to_end(&mut bytes);
+                read.map_err(|error| shown(&"standard input", &error))?;
+                bytes
+            },
+        };
+        let text = text::decode(&bytes).map_err(|error| shown(&format!("--{section}"), &error))?;
+        match read_json(text.as_bytes()) {
+            Ok(value @ (Json::Object(_) | Json::Null)) => Ok(value),
+            Ok(_) => Err(Failure::Usage(format!(
+                "--{section} must be a JSON object or null"
+            ))),
+            Err(error) => Err(Failure::Usage(format!("--{section}: {error}"))),
+        }
+    }
 }

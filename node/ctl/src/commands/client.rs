@@ -24,8 +24,8 @@ use umbel_core::{
 };
 
 use super::{
+    connection::{Connection, Kept, Proof, Target},
     failure::Failure,
-    target::{Connection, Kept, Proof, Target},
 };
 
 /// Longer than the server takes at most.

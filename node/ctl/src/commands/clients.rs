@@ -1,16 +1,17 @@
 //! `umbel ctl client`: MQTT clients and their sessions.
 
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     Printed,
     client::{Client, Method},
     failure::Failure,
     noted,
-    page::Page,
+    pagination::Page,
     print,
-    show::{self, Style},
+    show::{self, Style, cell, items},
+    table::{Cell, Color, columns},
 };
 
 /// Subcommands of `umbel ctl client`.
@@ -50,7 +51,7 @@ pub(super) async fn run(
             let listed = page
                 .list(client, &["api", "v1", "clients"], Vec::new())
                 .await?;
-            Ok(listed.print(style, show::clients))
+            Ok(listed.print(style, table))
         },
         ClientCommand::Get { id } => {
             let found = client.get(&["api", "v1", "clients", &id], &[]).await?;
@@ -64,7 +65,7 @@ pub(super) async fn run(
                     &[("SUBSCRIPTION", "filter"), ("QOS", "qos")],
                     style,
                 );
-                show::clients(&json!({ "items": [found] }), style) + "\n" + &filters
+                table(&json!({ "items": [found] }), style) + "\n" + &filters
             })))
         },
         ClientCommand::Disconnect(args) => {
@@ -79,4 +80,39 @@ pub(super) async fn run(
             Ok(noted(format!("disconnected {}\n", args.id)))
         },
     }
+}
+
+fn table(body: &Value, style: Style) -> String {
+    let head = [
+        "ID",
+        "KIND",
+        "CONNECTED",
+        "SINCE",
+        "MQTT",
+        "ADDRESS",
+        "FILTERS",
+        "INFLIGHT",
+        "QUEUED",
+    ];
+    let rows = items(body, "items").map(|client| {
+        let session = &client["session"];
+        let is_connected = client["connected"].as_bool().unwrap_or_default();
+        let connected = if is_connected {
+            Cell::new("yes").colored(Color::Good)
+        } else {
+            Cell::new("no").colored(Color::Faint)
+        };
+        vec![
+            cell(client, "id"),
+            cell(client, "kind"),
+            connected,
+            cell(session, "connected_at"),
+            cell(session, "protocol"),
+            cell(session, "ip"),
+            cell(client, "subscriptions"),
+            cell(client, "inflight"),
+            cell(client, "queued"),
+        ]
+    });
+    columns(&head, rows.collect(), style.is_colored)
 }

@@ -6,8 +6,7 @@
 
 use std::{
     collections::BTreeSet,
-    fmt::Display,
-    io::{IsTerminal, Read, Write, stderr, stdin, stdout},
+    io::{IsTerminal, Write, stderr, stdin, stdout},
     process::ExitCode,
 };
 
@@ -15,56 +14,47 @@ mod alerts;
 mod args;
 mod audit;
 mod catalog;
-mod certificates;
+pub mod certificates;
 pub mod client;
+mod clients;
 mod cluster;
-mod config;
+mod configurations;
 mod confirm;
+pub(crate) mod connection;
 mod controllers;
-mod counts;
-mod credentials;
 mod devices;
+mod diagnostics;
 mod download;
 mod events;
 pub mod failure;
 mod history;
 mod legacy;
-mod list_sync;
-mod login;
-mod mqtt_clients;
-mod page;
-pub mod people;
+mod lists;
+mod pagination;
 pub mod profiles;
-mod provisioning;
+pub mod provisioning;
 mod rollouts;
-mod settings;
+mod shadows;
 mod show;
-mod show_cluster;
 mod sinks;
 mod sites;
-mod status;
 mod streams;
 mod table;
-pub(crate) mod target;
-mod trace;
+pub mod users;
 mod yaml;
 
 pub(crate) use certificates::register;
 
-pub use args::{Asker, Command, CtlArgs, Files, Output, ShadowCommand};
-pub use target::Connection;
+pub use args::{Asker, Command, CtlArgs, Files, Output};
+pub use connection::Connection;
 
-use args::{ShadowText, SiteCommand};
-use client::{Client, Method, read_json};
+use args::SiteCommand;
+use client::Client;
 use failure::Failure;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use show::Style;
-use umbel_core::{
-    catalog::Kind,
-    json::{Json, Members, write_value},
-    text,
-};
+use umbel_core::catalog::Kind;
 
 use crate::{
     Exit, output,
@@ -149,7 +139,7 @@ fn redraw(done: &mut Result<Printed, Failure>, style: Style) -> bool {
 
 async fn execute(args: &CtlArgs, style: Style) -> Result<Printed, Failure> {
     let said = &args.asker.connection;
-    if let Some(done) = login::run(said, &args.command, style).await {
+    if let Some(done) = users::login::run(said, &args.command, style).await {
         return done;
     }
     if let Command::Profile(command) = &args.command
@@ -171,11 +161,11 @@ fn dispatch(
         Command::Login(_) | Command::Logout | Command::Context { .. } => {
             Box::pin(async { Ok(Printed::default()) })
         },
-        Command::Status => Box::pin(status::run(client, style)),
+        Command::Status => Box::pin(cluster::status::run(client, style)),
         Command::Device(args) => Box::pin(devices::run(client, *args, style)),
         Command::Send(args) => Box::pin(rollouts::command(client, args.verb(), style)),
         Command::Site(SiteCommand::Zones { site }) => {
-            Box::pin(async move { counts::zones(client, &site, style).await })
+            Box::pin(async move { sites::zones(client, &site, style).await })
         },
         Command::Site(SiteCommand::Resource(verb)) => resource((Kind::Site, verb)),
         Command::Group(verb) => resource((Kind::Group, verb)),
@@ -186,17 +176,17 @@ fn dispatch(
             Box::pin(async move { catalog::apply(client, &files, style).await })
         },
         Command::Diff(files) => Box::pin(async move { catalog::diff(client, &files).await }),
-        Command::Shadow(args) => Box::pin(shadow(client, args, style)),
-        Command::Client(args) => Box::pin(mqtt_clients::run(client, args, style)),
-        Command::Trace(args) => Box::pin(trace::run(client, args, style)),
-        Command::Configuration(args) => Box::pin(config::run(client, args, style)),
+        Command::Shadow(args) => Box::pin(shadows::run(client, args, style)),
+        Command::Client(args) => Box::pin(clients::run(client, args, style)),
+        Command::Trace(args) => Box::pin(diagnostics::run(client, args, style)),
+        Command::Configuration(args) => Box::pin(configurations::run(client, args, style)),
         Command::Rollout(args) => Box::pin(rollouts::run(client, args, style)),
         Command::Stream(args) => Box::pin(streams::run(client, args, style)),
         Command::Sink(args) => Box::pin(sinks::run(client, args, style)),
         Command::Event(args) => Box::pin(events::run(client, args, style)),
         Command::Profile(args) => Box::pin(profiles::run(client, args, style)),
         Command::Controller(args) => Box::pin(controllers::run(client, args, style)),
-        Command::Enrollment(args) => Box::pin(list_sync::run(client, args, style)),
+        Command::Enrollment(args) => Box::pin(lists::run(client, args, style)),
         Command::History(args) => Box::pin(history::run(client, args, style)),
         Command::Alert(args) => Box::pin(alerts::run(client, args, style)),
         Command::Channel(args) => Box::pin(alerts::channel(client, args, style)),
@@ -208,90 +198,6 @@ fn dispatch(
         Command::Cluster(args) => Box::pin(cluster::run(client, args, style)),
         Command::SiteLink(args) => Box::pin(sites::run(client, args, style)),
         Command::Legacy(args) => Box::pin(legacy::run(client, args, style)),
-    }
-}
-
-async fn shadow(client: &Client, command: ShadowCommand, style: Style) -> Result<Printed, Failure> {
-    match command {
-        ShadowCommand::Get { device, name } => {
-            let path = ["api", "v1", "devices", &device, "shadows", &name];
-            let shadow = client.document(&path, &[]).await?;
-            Ok(print(show::shadow(&shadow, style)))
-        },
-        ShadowCommand::List { device } => {
-            let path = ["api", "v1", "devices", &device, "shadows"];
-            let page = list(client, &path, Vec::new(), usize::MAX).await?;
-            Ok(page.print(style, show::shadows))
-        },
-        ShadowCommand::Delete { device, name } => {
-            let path = ["api", "v1", "devices", &device, "shadows", &name];
-            client.send(Method::DELETE, &path, &[], None, None).await?;
-            Ok(noted(format!("the shadow {name} of {device} is deleted\n")))
-        },
-        ShadowCommand::Set {
-            device,
-            name,
-            desired,
-            reported,
-            if_version,
-            replace,
-        } => {
-            let path = ["api", "v1", "devices", &device, "shadows", &name];
-            let mut sections = Members::default();
-            for (section, text) in [("desired", desired), ("reported", reported)] {
-                if let Some(text) = text {
-                    sections.insert(section, text.read(section)?);
-                }
-            }
-            let method = if replace { Method::PUT } else { Method::PATCH };
-            let mut body = String::new();
-            write_value(&mut body, &Json::Object(sections));
-            let written = client
-                .send(method, &path, &[], Some(body), if_version)
-                .await?;
-            let note = unlisted(client, &device, &name).await;
-            let out = style.value(&written, show::written);
-            Ok(Printed { out, note })
-        },
-    }
-}
-
-/// What to say of a shadow that was written for a device nobody knows: it may come, or its name was mistyped.
-async fn unlisted(client: &Client, device: &str, name: &str) -> String {
-    match client.get(&["api", "v1", "devices", device], &[]).await {
-        Err(Failure::Refused { status: 404, .. }) => format!(
-            "there is no device {device} yet, and device lists do not show it: the shadow is kept \
-             for it; `umbel ctl shadow delete {device} '{name}'` deletes the shadow\n"
-        ),
-        Ok(_) | Err(_) => String::new(),
-    }
-}
-
-impl ShadowText {
-    /// The JSON object that was given, in place or in a file.
-    fn read(&self, section: &str) -> Result<Json, Failure> {
-        let shown =
-            |place: &dyn Display, error: &dyn Display| Failure::Usage(format!("{place}: {error}"));
-        let bytes = match self {
-            Self::Json(text) => text.clone().into_bytes(),
-            Self::File(path) => {
-                std::fs::read(path).map_err(|error| shown(&path.display(), &error))?
-            },
-            Self::Input => {
-                let mut bytes = Vec::new();
-                let read = stdin().read_to_end(&mut bytes);
-                read.map_err(|error| shown(&"standard input", &error))?;
-                bytes
-            },
-        };
-        let text = text::decode(&bytes).map_err(|error| shown(&format!("--{section}"), &error))?;
-        match read_json(text.as_bytes()) {
-            Ok(value @ (Json::Object(_) | Json::Null)) => Ok(value),
-            Ok(_) => Err(Failure::Usage(format!(
-                "--{section} must be a JSON object or null"
-            ))),
-            Err(error) => Err(Failure::Usage(format!("--{section}: {error}"))),
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use umbel_core::json::{Json, write_string, write_value};
 use super::{
     Output,
     client::read_json,
-    table::{Cell, Color, columns, pairs},
+    table::{Cell, columns},
     yaml,
 };
 use crate::{clock, terminal::plain_json};
@@ -54,124 +54,6 @@ impl Style {
     }
 }
 
-pub(super) fn devices(body: &Value, style: Style) -> String {
-    let head = [
-        "ID",
-        "STATE",
-        "SINCE",
-        "REASON",
-        "TYPE",
-        "SITE",
-        "REGION",
-        "LAST SEEN",
-    ];
-    let rows = items(body, "items").map(|device| {
-        vec![
-            cell(device, "id"),
-            presence(device),
-            cell(device, "since"),
-            cell(device, "reason"),
-            cell(device, "type"),
-            cell(device, "site"),
-            cell(device, "region"),
-            cell(device, "last_seen"),
-        ]
-    });
-    columns(&head, rows.collect(), style.is_colored)
-}
-
-pub(super) fn device(device: &Value, style: Style) -> String {
-    let mut rows = vec![
-        ("id", cell(device, "id")),
-        ("state", presence(device)),
-        ("since", cell(device, "since")),
-        ("reason", cell(device, "reason")),
-        ("evidence", cell(device, "evidence")),
-        ("last seen", cell(device, "last_seen")),
-        ("last error", cell(&device["last_error"], "message")),
-        ("type", cell(device, "type")),
-        ("site", cell(device, "site")),
-        ("region", cell(device, "region")),
-        ("groups", names(&device["groups"])),
-        ("tags", entries(&device["tags"])),
-        ("attributes", entries(&device["attributes"])),
-        ("revision", cell(device, "revision")),
-        ("configuration", cell(device, "configuration")),
-        ("epoch", cell(device, "epoch")),
-        ("known since", cell(device, "created_at")),
-    ];
-    let at = &device["location"];
-    let blocked = device["blocked_until"].as_str();
-    rows.extend(blocked.map(|until| {
-        (
-            "blocked until",
-            Cell::new(&clock::with_age(until, clock::now())),
-        )
-    }));
-    let inventory = [
-        ("maintenance", &device["maintenance"]),
-        ("zone", &at["zone"]),
-        ("floor", &at["floor"]),
-        ("place", &at["description"]),
-        ("position", &at["gps"]),
-        ("firmware", &device["firmware_version"]),
-        ("capabilities", &device["capabilities"]),
-        ("models", &device["cv_model_versions"]),
-        ("network", &device["network"]),
-    ];
-    rows.extend(
-        inventory
-            .into_iter()
-            .filter_map(|(name, value)| match value {
-                Value::Null | Value::Bool(false) => None,
-                Value::Array(_) => Some((name, names(value))),
-                Value::Object(_) => Some((name, entries(value))),
-                Value::Bool(true) | Value::Number(_) | Value::String(_) => {
-                    Some((name, Cell::new(&text(value))))
-                },
-            }),
-    );
-    let session = &device["session"];
-    if session.is_object() {
-        rows.extend([
-            ("session since", cell(session, "connected_at")),
-            ("protocol", cell(session, "protocol")),
-            ("keep alive", cell(session, "keep_alive_seconds")),
-            ("session expiry", cell(session, "expiry_seconds")),
-            ("address", cell(session, "ip")),
-            ("listener", cell(session, "listener")),
-            ("principal", cell(session, "principal")),
-        ]);
-    }
-    pairs(rows, style.is_colored) + &super::streams::latest_values(&device["metrics"], style)
-}
-
-pub(super) fn shadow(shadow: &Json, style: Style) -> String {
-    let member = |name: &str| match shadow {
-        Json::Object(members) => members.get(name).unwrap_or(&Json::Null),
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
-            &Json::Null
-        },
-    };
-    if style.is_structured() {
-        return pretty_document(shadow);
-    }
-    let rows = ["device", "name", "version"].map(|name| {
-        let value = Value::from(member(name).clone());
-        (name, Cell::new(&text(&value)))
-    });
-    let mut out = pairs(rows.into(), style.is_colored);
-    for section in ["desired", "reported", "delta"] {
-        out.extend(["\n", section, "\n", &pretty_document(member(section))]);
-    }
-    out
-}
-
-pub(super) fn shadows(body: &Value, style: Style) -> String {
-    let rows = items(body, "items").map(|name| vec![Cell::new(&text(name))]);
-    columns(&["NAME"], rows.collect(), style.is_colored)
-}
-
 /// The items of a list, with a column for each heading and member.
 pub(super) fn members(body: &Value, wanted: &[(&str, &str)], style: Style) -> String {
     let head: Vec<_> = wanted.iter().map(|(head, _)| *head).collect();
@@ -180,70 +62,12 @@ pub(super) fn members(body: &Value, wanted: &[(&str, &str)], style: Style) -> St
     columns(&head, rows.collect(), style.is_colored)
 }
 
-pub(super) fn written(shadow: &Value, style: Style) -> String {
-    pairs(vec![("version", cell(shadow, "version"))], style.is_colored)
-}
-
-pub(super) fn clients(body: &Value, style: Style) -> String {
-    let head = [
-        "ID",
-        "KIND",
-        "CONNECTED",
-        "SINCE",
-        "MQTT",
-        "ADDRESS",
-        "FILTERS",
-        "INFLIGHT",
-        "QUEUED",
-    ];
-    let rows = items(body, "items").map(|client| {
-        let session = &client["session"];
-        let is_connected = client["connected"].as_bool().unwrap_or_default();
-        let connected = if is_connected {
-            Cell::new("yes").colored(Color::Good)
-        } else {
-            Cell::new("no").colored(Color::Faint)
-        };
-        vec![
-            cell(client, "id"),
-            cell(client, "kind"),
-            connected,
-            cell(session, "connected_at"),
-            cell(session, "protocol"),
-            cell(session, "ip"),
-            cell(client, "subscriptions"),
-            cell(client, "inflight"),
-            cell(client, "queued"),
-        ]
-    });
-    columns(&head, rows.collect(), style.is_colored)
-}
-
-fn presence(device: &Value) -> Cell {
-    let state = text(&device["state"]);
-    let color = match state.as_str() {
-        "online" => Color::Good,
-        "stale" => Color::Warning,
-        "offline" => Color::Bad,
-        _ => Color::Faint,
-    };
-    if device["flapping"].as_bool().unwrap_or_default() {
-        return Cell::new(&format!("{state} (flapping)")).colored(Color::Warning);
-    }
-    Cell::new(&state).colored(color)
-}
-
 pub(super) fn entries(value: &Value) -> Cell {
     let members = value.as_object().into_iter().flatten();
     let entries: Vec<_> = members
         .map(|(name, value)| format!("{name}={}", text(value)))
         .collect();
     Cell::new(&entries.join(", "))
-}
-
-fn names(value: &Value) -> Cell {
-    let names = value.as_array().into_iter().flatten().map(text);
-    Cell::new(&names.collect::<Vec<_>>().join(", "))
 }
 
 pub(super) fn items<'a>(body: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {

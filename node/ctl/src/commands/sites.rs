@@ -12,7 +12,7 @@ use super::{
     client::{Client, Method},
     failure::Failure,
     list, noted, print,
-    show::{Style, cell, items, text},
+    show::{self, Style, cell, items, text},
     table::{Cell, Color, columns},
     wanted,
 };
@@ -357,6 +357,26 @@ fn conflicts(body: &Value, style: Style) -> String {
         items(body, "items").map(row).collect(),
         style.is_colored,
     )
+}
+
+/// Counts the devices of a site by its zones.
+pub(super) async fn zones(client: &Client, site: &str, style: Style) -> Result<Printed, Failure> {
+    let zones = client
+        .get(&["api", "v1", "sites", site, "zones"], &[])
+        .await?;
+    let wanted = [
+        ("ZONE", "name"),
+        ("DEFINED", "defined"),
+        ("DEVICES", "device_count"),
+        ("ONLINE", "online"),
+    ];
+    let without = zones.get("without").filter(|devices| **devices != 0);
+    Ok(Printed {
+        out: style.value(&zones, |zones, style| show::members(zones, &wanted, style)),
+        note: without
+            .map(|devices| format!("devices in no zone: {devices}\n"))
+            .unwrap_or_default(),
+    })
 }
 
 #[cfg(test)]

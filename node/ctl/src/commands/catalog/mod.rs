@@ -37,7 +37,7 @@ use super::{
     client::{Client, Method, Reply},
     failure::{Failure, with_place},
     noted,
-    page::Page,
+    pagination::Page,
     print,
     show::Style,
 };

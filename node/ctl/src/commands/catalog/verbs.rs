@@ -14,7 +14,7 @@ use crate::commands::{
     args::assignment,
     client::{Client, Method},
     failure::Failure,
-    page::Page,
+    pagination::Page,
     show::Style,
 };
 

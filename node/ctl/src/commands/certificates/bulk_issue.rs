@@ -19,11 +19,11 @@ use tokio::task::spawn_blocking;
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, SigningRequest};
 
-use super::list::{self, Row};
+use super::device_list::{self, Row};
 use crate::{
     commands::{
         client::{Client, Method},
-        target::Connection,
+        connection::Connection,
     },
     output::say,
     ownership::{Reader, create_folder, leave_to},
@@ -134,7 +134,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
 /// The checked rows of a list, with their line numbers.
 fn wanted(bytes: &[u8]) -> Result<Vec<(usize, Read)>> {
     let mut seen = BTreeSet::new();
-    let rows = list::read(bytes)?.into_iter().map(|(number, row)| {
+    let rows = device_list::read(bytes)?.into_iter().map(|(number, row)| {
         let row = row.map_err(|why| (None, why)).and_then(|row| {
             let id = row.id.clone();
             check(row, &mut seen).map_err(|why| (id, why))

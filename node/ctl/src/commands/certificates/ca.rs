@@ -1,9 +1,5 @@
 //! `umbel ca`: authorities from the command line, in a folder and in the catalog.
 
-mod args;
-mod bulk;
-mod list;
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -15,8 +11,8 @@ use serde_json::json;
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{Authority, CERTIFICATE_FILE, Issued, KEY_FILE, NewKey, Signer, SigningRequest};
 
-pub use self::args::CaArgs;
-use self::args::{CaCommand, NamedAuthority};
+pub use super::ca_args::CaArgs;
+use super::ca_args::{CaCommand, NamedAuthority};
 use crate::{
     Exit, clock, commands,
     output::{complain, error_chain, say},
@@ -66,8 +62,8 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 ..
             } => {
                 let out = out.unwrap_or_else(|| devices_of(&folder));
-                let keys = bulk::Keys { out, key_type };
-                ended(bulk::issue(&list, &keys, &connection, dry_run).await)
+                let keys = super::bulk_issue::Keys { out, key_type };
+                ended(super::bulk_issue::issue(&list, &keys, &connection, dry_run).await)
             },
             command @ (CaCommand::Init { .. }
             | CaCommand::Issue { .. }
@@ -106,7 +102,7 @@ async fn put(
                 "template": named.template,
                 "description": named.description,
             });
-            commands::people::put_authority(&named.asker, name, &spec).await
+            commands::users::put_authority(&named.asker, name, &spec).await
         },
         Err(error) => {
             complain(error_chain(&error));

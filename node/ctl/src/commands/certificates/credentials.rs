@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{Authority, CERTIFICATE_FILE, DeviceKey, SigningRequest, write_certificate};
 
-use super::{
-    Printed,
-    client::Client,
-    cluster::post,
-    failure::Failure,
-    show::{Style, cell, text},
-    table::pairs,
-};
 use crate::{
     clock,
+    commands::{
+        Printed,
+        client::Client,
+        cluster::post,
+        failure::Failure,
+        show::{Style, cell, text},
+        table::pairs,
+    },
     output::error_chain,
     ownership::{Reader, create_folder, leave_to},
     text_file,
@@ -45,7 +45,7 @@ pub struct CredentialArgs {
 }
 
 /// A key on disk that awaits its certificate. Dropping it unfinished deletes its files, so the command can run again.
-pub(super) struct Request {
+pub(crate) struct Request {
     device: DeviceId,
     directory: PathBuf,
     csr: String,
@@ -79,7 +79,7 @@ fn failed_at<E: Into<anyhow::Error>>(path: &Path) -> impl Fn(E) -> Failure {
 
 impl Request {
     /// Does the local steps first, so that their failure changes nothing on the server.
-    pub(super) fn prepare(id: &str, args: CredentialArgs) -> Result<Self, Failure> {
+    pub(crate) fn prepare(id: &str, args: CredentialArgs) -> Result<Self, Failure> {
         let device = DeviceId::parse(id)
             .map_err(|error| Failure::Usage(format!("invalid device ID `{id}`: {error}")))?;
         let directory = args.out.unwrap_or_else(|| id.into());
@@ -106,7 +106,7 @@ impl Request {
         })
     }
 
-    pub(super) async fn issue(mut self, client: &Client, style: Style) -> Result<Printed, Failure> {
+    pub(crate) async fn issue(mut self, client: &Client, style: Style) -> Result<Printed, Failure> {
         let issued = Box::pin(self.sign(client)).await?;
         let files = FILES.map(|name| self.directory.join(name));
         let [_, certificate, ca] = &files;

@@ -1,23 +1,29 @@
 //! Certificates of devices: which are known, when they end, and who is thrown out.
 
+mod bulk_issue;
+pub mod ca;
+mod ca_args;
+pub(super) mod credentials;
+mod device_list;
+
 use std::path::Path;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use umbel_core::{certificate::CertificateId, time::Timestamp};
 
+use self::credentials::{CredentialArgs, Request};
 use super::{
     Printed,
     client::{Client, Method},
     cluster::post,
-    credentials::{CredentialArgs, Request},
+    connection::Connection,
     failure::Failure,
     noted,
-    page::Page,
+    pagination::Page,
     print,
     show::{Style, cell, items, text},
     table::{Cell, Color, columns, pairs},
-    target::Connection,
 };
 use crate::clock;
 

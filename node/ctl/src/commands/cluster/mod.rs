@@ -1,5 +1,9 @@
 //! Nodes and shards: what is there, and changing it.
 
+mod settings;
+mod show;
+pub(super) mod status;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -11,9 +15,8 @@ use super::{
     args::{ReplaceAfter, replace_after, span},
     client::{Client, Method},
     failure::Failure,
-    noted, print, settings,
+    noted, print,
     show::Style,
-    show_cluster,
 };
 use crate::progress::Progress;
 
@@ -142,7 +145,7 @@ pub(super) async fn node(
     match command {
         NodeCommand::List(_) => {
             let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
-            Ok(print(style.value(&nodes, show_cluster::nodes)))
+            Ok(print(style.value(&nodes, show::nodes)))
         },
         NodeCommand::Change(NodeChange::Drain { node, wait }) => {
             change_node(client, node, "drain", json!({})).await?;
@@ -179,7 +182,7 @@ pub(super) async fn shard(
             if trouble && let Some(items) = shards.get_mut("items").and_then(Value::as_array_mut) {
                 items.retain(|shard| shard["state"] != "ok");
             }
-            Ok(print(style.value(&shards, show_cluster::shards)))
+            Ok(print(style.value(&shards, show::shards)))
         },
         ShardCommand::Transfer(Transfer { shard, node }) => {
             let number = shard.to_string();
@@ -199,7 +202,7 @@ pub(super) async fn run(
         ClusterCommand::JoinToken { ttl } => {
             let (path, ttl) = (["api", "v1", "cluster", "tokens"], ttl.as_secs());
             let made = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
-            Ok(print(style.value(&made, show_cluster::token)))
+            Ok(print(style.value(&made, show::token)))
         },
         ClusterCommand::Setting(SettingCommand::RotateGossipKey { dry_run: true, .. }) => {
             settings::show_gossip_key(client, style).await

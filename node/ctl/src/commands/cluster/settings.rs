@@ -5,16 +5,18 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    Printed,
-    args::ReplaceAfter,
-    client::Client,
-    cluster::{LOOK_EVERY, post},
-    failure::Failure,
-    noted, print,
-    show::{Style, text},
+use super::{LOOK_EVERY, post};
+use crate::{
+    commands::{
+        Printed,
+        args::ReplaceAfter,
+        client::Client,
+        failure::Failure,
+        noted, print,
+        show::{Style, text},
+    },
+    progress::Progress,
 };
-use crate::progress::Progress;
 use umbel_core::time::span_text;
 
 /// A rotation takes 20 seconds, and a little more when the leader changes.

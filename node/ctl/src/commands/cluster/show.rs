@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{
+use crate::commands::{
     show::{Style, cell, items, text},
     table::{Cell, Color, columns},
 };

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{
+use crate::commands::{
     Printed,
     client::{Client, Method, Reply},
     failure::Failure,
@@ -18,7 +18,7 @@ use super::{
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit code depends on this node alone: a health check must not restart it because another node is down.
-pub(super) async fn run(client: &Client, style: Style) -> Result<Printed, Failure> {
+pub(crate) async fn run(client: &Client, style: Style) -> Result<Printed, Failure> {
     let query = [("verbose", "true".to_owned())];
     let Reply {
         status, mut body, ..

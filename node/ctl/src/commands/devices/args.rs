@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use crate::commands::{
     args::{ShadowText, assignment, limit},
-    credentials::CredentialArgs,
+    certificates::credentials::CredentialArgs,
     rollouts::RunOptions,
 };
 

@@ -2,18 +2,18 @@
 
 use serde_json::Value;
 
-use super::{
+use super::args::DeviceFilter;
+use crate::commands::{
     Printed,
     client::Client,
-    devices::args::DeviceFilter,
     failure::Failure,
-    missing, show,
-    show::Style,
+    missing,
+    show::{self, Style},
     table::{Cell, Color, columns},
 };
 
 /// Counts the devices that a list would have, by the values of a field if one is named.
-pub(super) async fn run(
+pub(crate) async fn run(
     client: &Client,
     filter: &DeviceFilter,
     mut query: Vec<(&'static str, String)>,
@@ -21,12 +21,12 @@ pub(super) async fn run(
 ) -> Result<Printed, Failure> {
     let route = if let Some(by) = &filter.by {
         let limit = if filter.all {
-            super::PAGE
+            crate::commands::PAGE
         } else {
             filter.limit
         };
         query.push(("by", by.clone()));
-        query.push(("limit", limit.min(super::PAGE).to_string()));
+        query.push(("limit", limit.min(crate::commands::PAGE).to_string()));
         "counts"
     } else {
         // Without a query it is a device that is called so.
@@ -48,27 +48,7 @@ pub(super) async fn run(
         )));
     }
     let out = style.value(&counted, if filter.by.is_some() { values } else { number });
-    Ok(super::print(out))
-}
-
-/// Counts the devices of a site by its zones.
-pub(super) async fn zones(client: &Client, site: &str, style: Style) -> Result<Printed, Failure> {
-    let zones = client
-        .get(&["api", "v1", "sites", site, "zones"], &[])
-        .await?;
-    let wanted = [
-        ("ZONE", "name"),
-        ("DEFINED", "defined"),
-        ("DEVICES", "device_count"),
-        ("ONLINE", "online"),
-    ];
-    let without = zones.get("without").filter(|devices| **devices != 0);
-    Ok(Printed {
-        out: style.value(&zones, |zones, style| show::members(zones, &wanted, style)),
-        note: without
-            .map(|devices| format!("devices in no zone: {devices}\n"))
-            .unwrap_or_default(),
-    })
+    Ok(crate::commands::print(out))
 }
 
 fn number(counted: &Value, _: Style) -> String {

@@ -1,7 +1,9 @@
 //! `umbel ctl device`: the registry.
 
 pub(super) mod args;
+pub(super) mod counts;
 mod delete;
+mod show;
 
 use serde_json::json;
 use umbel_core::json::{Json, Members};
@@ -10,12 +12,11 @@ use self::args::{CreateArgs, DeviceArgs, DeviceCommand, DeviceFilter, EditArgs, 
 use super::{
     Printed,
     catalog::fields::set,
+    certificates::credentials::Request,
     client::{Client, Method},
-    counts,
-    credentials::Request,
     failure::Failure,
     list, print, rollouts,
-    show::{self, Style},
+    show::Style,
     wanted,
 };
 

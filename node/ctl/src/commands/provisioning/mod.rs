@@ -1,5 +1,7 @@
 //! Provisioning: who got an identity and who did not, and what a device would become by a template.
 
+pub mod device;
+
 use std::path::PathBuf;
 
 use clap::Subcommand;

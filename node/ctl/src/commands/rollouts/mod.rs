@@ -24,7 +24,7 @@ use super::{
     confirm::{self, confirm},
     failure::Failure,
     list, noted,
-    page::Page,
+    pagination::Page,
     print,
     show::{Style, text},
 };

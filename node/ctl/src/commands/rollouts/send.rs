@@ -16,7 +16,7 @@ use crate::{
         client::{Client, Method},
         confirm::{self, confirm},
         failure::Failure,
-        page::Page,
+        pagination::Page,
         print,
         show::{Style, text},
     },

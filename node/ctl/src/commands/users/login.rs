@@ -2,19 +2,21 @@
 
 use serde_json::{Value, json};
 
-use super::{
-    Printed,
-    args::{Command, Login},
-    client::{Client, Method, is_near},
-    failure::Failure,
-    noted, print,
-    show::Style,
-    target::{self, Connection, Context, Contexts, Proof, Target},
+use crate::{
+    commands::{
+        Printed,
+        args::{Command, Login},
+        client::{Client, Method, is_near},
+        connection::{self, Connection, Context, Contexts, Proof, Target},
+        failure::Failure,
+        noted, print,
+        show::Style,
+    },
+    password,
 };
-use crate::password;
 
 /// Does what is about who asks; `None` if the command is about something else.
-pub(super) async fn run(
+pub(crate) async fn run(
     said: &Connection,
     command: &Command,
     style: Style,
@@ -33,7 +35,7 @@ pub(super) async fn run(
 
 /// Finds out whether a server takes a token or a password, and uses it from now on.
 async fn login(said: &Connection, login: Login) -> Result<Printed, Failure> {
-    let file = target::file(said)?;
+    let file = connection::file(said)?;
     let mut contexts = Contexts::read(&file)?;
     let ca = said.ca.as_deref().map(std::path::absolute).transpose();
     let ca = ca.map_err(|error| Failure::Usage(format!("--ca: {error}")))?;
@@ -99,7 +101,7 @@ fn member(value: &Value, name: &str) -> String {
 
 /// Ends the session in use, on the server, too, and forgets it.
 async fn logout(said: &Connection) -> Result<Printed, Failure> {
-    let file = target::file(said)?;
+    let file = connection::file(said)?;
     let mut contexts = Contexts::read(&file)?;
     let name = contexts.current.take();
     let known = name.filter(|name| contexts.context.contains_key(name));
@@ -121,7 +123,7 @@ async fn logout(said: &Connection) -> Result<Printed, Failure> {
 
 /// Shows the contexts, or uses another one; `local` is a node of this machine.
 fn context(said: &Connection, wanted: Option<String>, style: Style) -> Result<Printed, Failure> {
-    let file = target::file(said)?;
+    let file = connection::file(said)?;
     let mut contexts = Contexts::read(&file)?;
     let Some(wanted) = wanted else {
         return Ok(print(shown(&contexts, style)));
@@ -165,7 +167,7 @@ fn shown(contexts: &Contexts, style: Style) -> String {
 }
 
 /// See [`password::read`].
-pub(super) fn password() -> Result<String, Failure> {
+pub(crate) fn password() -> Result<String, Failure> {
     password::read().map_err(|error| Failure::Usage(format!("the password: {error:#}")))
 }
 

@@ -1,5 +1,7 @@
 //! `umbel user` and `umbel token`: people and programs, one at a time.
 
+pub(super) mod login;
+
 use std::{process::ExitCode, time::Duration};
 
 use clap::{Args, Subcommand};
@@ -11,7 +13,7 @@ use super::{
     client::{Client, Method},
     conclude,
     failure::Failure,
-    list, login, noted,
+    list, noted,
     show::{Style, cell, items, text},
     table::{Cell, columns},
 };

@@ -7,18 +7,18 @@ use umbel_core::certificate::KeyKind;
 
 /// `umbel device`
 #[derive(Debug, Args)]
-pub struct DeviceArgs {
+pub struct ProvisionArgs {
     /// Directory for the device's key, certificate and configuration.
     #[arg(long, default_value = ".", value_name = "FOLDER", global = true)]
     pub dir: PathBuf,
     /// Subcommand to run.
     #[command(subcommand)]
-    pub command: DeviceCommand,
+    pub command: ProvisionCommand,
 }
 
 /// Subcommands of `umbel device`.
 #[derive(Debug, Subcommand)]
-pub enum DeviceCommand {
+pub enum ProvisionCommand {
     /// Provision a new device: get its certificate, configuration and endpoints. If interrupted, run the same command again to
     /// resume.
     Register(Box<RegisterArgs>),

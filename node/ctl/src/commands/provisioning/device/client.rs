@@ -17,7 +17,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use umbel_pki::load_certificates;
 
-use super::trouble::Trouble;
+use super::error::Trouble;
 use crate::clock;
 
 /// How long a connection may take: mobile networks have seconds of their own.

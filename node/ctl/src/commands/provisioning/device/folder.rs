@@ -15,7 +15,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{Bearer, DeviceKey, Period, load_certificates};
 
-use super::trouble::Trouble;
+use super::error::Trouble;
 use crate::ownership::{Reader, create_folder, leave_to};
 
 const KEY: &str = "certs/device.key";

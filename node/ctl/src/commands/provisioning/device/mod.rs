@@ -5,9 +5,9 @@
 //! knows a device by its key: there is one identity. Exit codes are those of `umbel ctl`.
 
 mod args;
+mod client;
+mod error;
 mod folder;
-mod server;
-mod trouble;
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -19,11 +19,11 @@ use tokio::time::sleep;
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, Period, PkiError, load_certificates, load_key, pem, shown};
 
-pub use self::args::{DeviceArgs, DeviceCommand, RegisterArgs, RenewArgs};
+pub use self::args::{ProvisionArgs, ProvisionCommand, RegisterArgs, RenewArgs};
 use self::{
+    client::{Answer, Server, Shown, Trust},
+    error::Trouble,
     folder::{Folder, Held, Home, Told},
-    server::{Answer, Server, Shown, Trust},
-    trouble::Trouble,
 };
 use crate::{Exit, clock, output};
 
@@ -34,13 +34,13 @@ const WAIT: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Runs one command.
-pub fn run(args: DeviceArgs) -> Exit<'static> {
+pub fn run(args: ProvisionArgs) -> Exit<'static> {
     Box::pin(async move {
-        let is_new = matches!(args.command, DeviceCommand::Register(_));
+        let is_new = matches!(args.command, ProvisionCommand::Register(_));
         let done = match Folder::open(args.dir, is_new) {
             Ok(folder) => match args.command {
-                DeviceCommand::Register(asked) => register(&folder, &asked).await,
-                DeviceCommand::Renew(asked) => renew(&folder, &asked).await,
+                ProvisionCommand::Register(asked) => register(&folder, &asked).await,
+                ProvisionCommand::Renew(asked) => renew(&folder, &asked).await,
             },
             Err(trouble) => Err(trouble),
         };

@@ -1,0 +1,123 @@
+//! Devices as tables.
+
+use serde_json::Value;
+
+use crate::{
+    clock,
+    commands::{
+        show::{Style, cell, entries, items, text},
+        streams,
+        table::{Cell, Color, columns, pairs},
+    },
+};
+
+pub(super) fn devices(body: &Value, style: Style) -> String {
+    let head = [
+        "ID",
+        "STATE",
+        "SINCE",
+        "REASON",
+        "TYPE",
+        "SITE",
+        "REGION",
+        "LAST SEEN",
+    ];
+    let rows = items(body, "items").map(|device| {
+        vec![
+            cell(device, "id"),
+            presence(device),
+            cell(device, "since"),
+            cell(device, "reason"),
+            cell(device, "type"),
+            cell(device, "site"),
+            cell(device, "region"),
+            cell(device, "last_seen"),
+        ]
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+pub(super) fn device(device: &Value, style: Style) -> String {
+    let mut rows = vec![
+        ("id", cell(device, "id")),
+        ("state", presence(device)),
+        ("since", cell(device, "since")),
+        ("reason", cell(device, "reason")),
+        ("evidence", cell(device, "evidence")),
+        ("last seen", cell(device, "last_seen")),
+        ("last error", cell(&device["last_error"], "message")),
+        ("type", cell(device, "type")),
+        ("site", cell(device, "site")),
+        ("region", cell(device, "region")),
+        ("groups", names(&device["groups"])),
+        ("tags", entries(&device["tags"])),
+        ("attributes", entries(&device["attributes"])),
+        ("revision", cell(device, "revision")),
+        ("configuration", cell(device, "configuration")),
+        ("epoch", cell(device, "epoch")),
+        ("known since", cell(device, "created_at")),
+    ];
+    let at = &device["location"];
+    let blocked = device["blocked_until"].as_str();
+    rows.extend(blocked.map(|until| {
+        (
+            "blocked until",
+            Cell::new(&clock::with_age(until, clock::now())),
+        )
+    }));
+    let inventory = [
+        ("maintenance", &device["maintenance"]),
+        ("zone", &at["zone"]),
+        ("floor", &at["floor"]),
+        ("place", &at["description"]),
+        ("position", &at["gps"]),
+        ("firmware", &device["firmware_version"]),
+        ("capabilities", &device["capabilities"]),
+        ("models", &device["cv_model_versions"]),
+        ("network", &device["network"]),
+    ];
+    rows.extend(
+        inventory
+            .into_iter()
+            .filter_map(|(name, value)| match value {
+                Value::Null | Value::Bool(false) => None,
+                Value::Array(_) => Some((name, names(value))),
+                Value::Object(_) => Some((name, entries(value))),
+                Value::Bool(true) | Value::Number(_) | Value::String(_) => {
+                    Some((name, Cell::new(&text(value))))
+                },
+            }),
+    );
+    let session = &device["session"];
+    if session.is_object() {
+        rows.extend([
+            ("session since", cell(session, "connected_at")),
+            ("protocol", cell(session, "protocol")),
+            ("keep alive", cell(session, "keep_alive_seconds")),
+            ("session expiry", cell(session, "expiry_seconds")),
+            ("address", cell(session, "ip")),
+            ("listener", cell(session, "listener")),
+            ("principal", cell(session, "principal")),
+        ]);
+    }
+    pairs(rows, style.is_colored) + &streams::latest_values(&device["metrics"], style)
+}
+
+fn presence(device: &Value) -> Cell {
+    let state = text(&device["state"]);
+    let color = match state.as_str() {
+        "online" => Color::Good,
+        "stale" => Color::Warning,
+        "offline" => Color::Bad,
+        _ => Color::Faint,
+    };
+    if device["flapping"].as_bool().unwrap_or_default() {
+        return Cell::new(&format!("{state} (flapping)")).colored(Color::Warning);
+    }
+    Cell::new(&state).colored(color)
+}
+
+fn names(value: &Value) -> Cell {
+    let names = value.as_array().into_iter().flatten().map(text);
+    Cell::new(&names.collect::<Vec<_>>().join(", "))
+}

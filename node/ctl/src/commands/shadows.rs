@@ -1,0 +1,152 @@
+//! `umbel ctl shadow`.
+
+use clap::Subcommand;
+use serde_json::Value;
+use umbel_core::json::{Json, Members, write_value};
+
+use super::{
+    Printed,
+    args::ShadowText,
+    client::{Client, Method},
+    failure::Failure,
+    list, noted, print,
+    show::{Style, cell, items, pretty_document, text},
+    table::{Cell, columns, pairs},
+};
+
+/// Subcommands of `umbel ctl shadow`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ShadowCommand {
+    /// List the names of a device's shadows.
+    List {
+        /// Device ID.
+        device: String,
+    },
+    /// Delete a shadow.
+    Delete {
+        /// Device ID.
+        device: String,
+        /// Shadow name. The default is the classic shadow.
+        #[arg(default_value = "$classic")]
+        name: String,
+    },
+    /// Show a shadow.
+    Get {
+        /// Device ID.
+        device: String,
+        /// Shadow name. The default is the classic shadow.
+        #[arg(default_value = "$classic")]
+        name: String,
+    },
+    /// Merge an update into a shadow.
+    #[command(alias = "edit", group = clap::ArgGroup::new("sections").required(true).multiple(true))]
+    Set {
+        /// Device ID.
+        device: String,
+        /// Shadow name. The default is the classic shadow.
+        #[arg(default_value = "$classic")]
+        name: String,
+        /// Desired state: a JSON object, @FILE, or - for standard input. null clears the state.
+        #[arg(long, group = "sections", value_name = "JSON")]
+        desired: Option<ShadowText>,
+        /// Reported state, as a device would send it.
+        #[arg(long, group = "sections", value_name = "JSON")]
+        reported: Option<ShadowText>,
+        /// Update only if the shadow has this version.
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<u64>,
+        /// Replace the whole shadow instead of merging.
+        #[arg(long)]
+        replace: bool,
+    },
+}
+
+pub(super) async fn run(
+    client: &Client,
+    command: ShadowCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        ShadowCommand::Get { device, name } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            let shadow = client.document(&path, &[]).await?;
+            Ok(print(show_shadow(&shadow, style)))
+        },
+        ShadowCommand::List { device } => {
+            let path = ["api", "v1", "devices", &device, "shadows"];
+            let page = list(client, &path, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, show_shadows))
+        },
+        ShadowCommand::Delete { device, name } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!("the shadow {name} of {device} is deleted\n")))
+        },
+        ShadowCommand::Set {
+            device,
+            name,
+            desired,
+            reported,
+            if_version,
+            replace,
+        } => {
+            let path = ["api", "v1", "devices", &device, "shadows", &name];
+            let mut sections = Members::default();
+            for (section, text) in [("desired", desired), ("reported", reported)] {
+                if let Some(text) = text {
+                    sections.insert(section, text.read(section)?);
+                }
+            }
+            let method = if replace { Method::PUT } else { Method::PATCH };
+            let mut body = String::new();
+            write_value(&mut body, &Json::Object(sections));
+            let written = client
+                .send(method, &path, &[], Some(body), if_version)
+                .await?;
+            let note = unlisted(client, &device, &name).await;
+            let out = style.value(&written, show_written);
+            Ok(Printed { out, note })
+        },
+    }
+}
+
+/// What to say of a shadow that was written for a device nobody knows: it may come, or its name was mistyped.
+async fn unlisted(client: &Client, device: &str, name: &str) -> String {
+    match client.get(&["api", "v1", "devices", device], &[]).await {
+        Err(Failure::Refused { status: 404, .. }) => format!(
+            "there is no device {device} yet, and device lists do not show it: the shadow is kept \
+             for it; `umbel ctl shadow delete {device} '{name}'` deletes the shadow\n"
+        ),
+        Ok(_) | Err(_) => String::new(),
+    }
+}
+
+fn show_shadow(shadow: &Json, style: Style) -> String {
+    let member = |name: &str| match shadow {
+        Json::Object(members) => members.get(name).unwrap_or(&Json::Null),
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => {
+            &Json::Null
+        },
+    };
+    if style.is_structured() {
+        return pretty_document(shadow);
+    }
+    let rows = ["device", "name", "version"].map(|name| {
+        let value = Value::from(member(name).clone());
+        (name, Cell::new(&text(&value)))
+    });
+    let mut out = pairs(rows.into(), style.is_colored);
+    for section in ["desired", "reported", "delta"] {
+        out.extend(["\n", section, "\n", &pretty_document(member(section))]);
+    }
+    out
+}
+
+fn show_shadows(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|name| vec![Cell::new(&text(name))]);
+    columns(&["NAME"], rows.collect(), style.is_colored)
+}
+
+fn show_written(shadow: &Value, style: Style) -> String {
+    pairs(vec![("version", cell(shadow, "version"))], style.is_colored)
+}
