@@ -6,7 +6,8 @@ use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::log::Pace;
 
 /// What this node is in a shard's group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// It owns the shard (or will, once it has applied what was committed before).
     Owner,
@@ -22,14 +23,8 @@ pub enum Role {
 
 impl Role {
     /// The role in one word.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Owner => "owner",
-            Self::Candidate => "candidate",
-            Self::Follower => "follower",
-            Self::Learner => "learner",
-            Self::Stopped => "stopped",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

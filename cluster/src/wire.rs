@@ -80,15 +80,10 @@ pub(crate) mod golden {
 
     use super::*;
 
-    pub(crate) fn hex(bytes: &[u8]) -> String {
-        let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        digits.concat()
-    }
-
     /// The message has these bytes behind the format byte, and they are read as that message.
     pub(crate) fn keeps<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
         let bytes = encode(message);
-        assert_eq!(hex(&bytes), format!("01{golden}"), "{message:?}");
+        assert_eq!(hex::encode(&bytes), format!("01{golden}"), "{message:?}");
         let read: T = decode(&bytes).expect("it reads what it writes");
         assert_eq!(format!("{read:?}"), format!("{message:?}"));
     }

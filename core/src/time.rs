@@ -4,12 +4,13 @@
 //! [`Tick`] is monotonic time of one process, for deadlines. There is no way to ask either for "now".
 
 use std::{
+    fmt,
     ops::{Add, Sub},
     time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
-use time::format_description::well_known::Rfc3339;
+use time::{UtcDateTime, format_description::well_known::Rfc3339};
 
 /// Wall time: milliseconds since the Unix epoch.
 #[derive(
@@ -82,11 +83,18 @@ impl Timestamp {
 
     /// The same as RFC 3339 has it, in UTC, to the millisecond.
     pub fn rfc3339(self) -> String {
+        let fixed = self.rfc3339_fixed().to_string();
+        let trimmed = fixed.trim_end_matches(['Z', '0']).trim_end_matches('.');
+        format!("{trimmed}Z")
+    }
+
+    /// Formats like [`Self::rfc3339`], but always with three fraction digits: `2026-11-20T17:14:33.000Z`.
+    pub fn rfc3339_fixed(self) -> impl fmt::Display {
         let nanos = i128::from(self.0) * 1_000_000;
-        let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
-        let text = at.and_then(|at| at.format(&Rfc3339).ok());
         // No clock says a time after the year 9999.
-        text.unwrap_or_else(|| "9999-12-31T23:59:59.999Z".to_owned())
+        let at = UtcDateTime::from_unix_timestamp_nanos(nanos).unwrap_or(UtcDateTime::MAX);
+        let (date, (hour, minute, second, milli)) = (at.date(), at.as_hms_milli());
+        fmt::from_fn(move |f| write!(f, "{date}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z"))
     }
 
     /// How long after `earlier` this is; zero when it is not after.

@@ -5,7 +5,19 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Something that is counted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    strum::EnumCount,
+    strum::EnumIter,
+)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Count {
     /// Devices that are connected and subscribed now.
@@ -59,7 +71,19 @@ pub(crate) enum Count {
 }
 
 /// A latency. Each is counted from the time at which the message was due, not from when it could be sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    strum::EnumCount,
+    strum::EnumIter,
+)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Latency {
     /// Until CONNACK, and SUBACK if there is something to subscribe to; pauses after failures included.
@@ -90,50 +114,6 @@ impl Count {
     pub(crate) const fn missed(qos: u8) -> Self {
         if qos == 0 { Self::Dropped } else { Self::Lost }
     }
-
-    /// All of them, in the order of reports.
-    pub(crate) const ALL: [Self; 24] = [
-        Self::Connected,
-        Self::Connects,
-        Self::Resumed,
-        Self::ConnectsFailed,
-        Self::ConnectionsLost,
-        Self::Sent,
-        Self::Acknowledged,
-        Self::Unanswered,
-        Self::Overdue,
-        Self::Received,
-        Self::Lost,
-        Self::Dropped,
-        Self::Doubled,
-        Self::Reordered,
-        Self::Left,
-        Self::Followed,
-        Self::LeftBehind,
-        Self::Silenced,
-        Self::DeclaredOffline,
-        Self::FalselyOffline,
-        Self::StillOnline,
-        Self::UpdatesAccepted,
-        Self::UpdatesRejected,
-        Self::CheckersLost,
-    ];
-}
-
-impl Latency {
-    /// All of them, in the order of reports.
-    pub(crate) const ALL: [Self; 10] = [
-        Self::Connect,
-        Self::Reconnect,
-        Self::Ping,
-        Self::Acknowledge,
-        Self::Deliver,
-        Self::Broadcast,
-        Self::Follow,
-        Self::Offline,
-        Self::Update,
-        Self::Send,
-    ];
 }
 
 /// Values of a histogram and how often each was met.

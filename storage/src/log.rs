@@ -44,7 +44,7 @@ impl fmt::Display for GroupId {
 }
 
 /// A small value kept beside a group's entries. The number is part of the format on disk and is never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, strum::EnumIter)]
 #[repr(u8)]
 pub enum Meta {
     /// The vote.
@@ -61,19 +61,6 @@ pub enum Meta {
     Probation = 6,
     /// Of the node, not of a group: the newest life it met of each other node.
     Met = 7,
-}
-
-impl Meta {
-    /// Every kind.
-    pub const ALL: [Self; 7] = [
-        Self::Vote,
-        Self::Purged,
-        Self::Committed,
-        Self::Checkpoint,
-        Self::Lives,
-        Self::Probation,
-        Self::Met,
-    ];
 }
 
 /// Why the log did not do something.

@@ -200,19 +200,13 @@ mod tests {
     }
 
     fn unhex(text: &str) -> Vec<u8> {
-        let digit = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).expect("hex");
-        (0..text.len()).step_by(2).map(digit).collect()
-    }
-
-    fn hex(bytes: &[u8]) -> String {
-        let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        digits.concat()
+        hex::decode(text).expect("hex")
     }
 
     #[test]
     fn golden_sample_of_a_device_in_format_2() {
         let bytes = encode_device(&device(), Release::THIS).expect("small");
-        assert_eq!(hex(&bytes), DEVICE_SAMPLE_2);
+        assert_eq!(hex::encode(&bytes), DEVICE_SAMPLE_2);
         assert_eq!(decode_device(&bytes), Ok(device()));
         assert_eq!(decode_device(&[4]), Err(CodecError::Format(4)));
     }
@@ -226,7 +220,7 @@ mod tests {
             "0363616d000001016b0176",
             "0363616d000002080167726f75702f6100016b0176",
         );
-        assert_eq!(hex(&bytes), DEVICE_SAMPLE_2.replace(tags.0, tags.1));
+        assert_eq!(hex::encode(&bytes), DEVICE_SAMPLE_2.replace(tags.0, tags.1));
         assert_eq!(decode_device(&bytes), Ok(device));
     }
 
@@ -237,10 +231,10 @@ mod tests {
             ..device()
         };
         let bytes = encode_device(&unproven, Release::V0_2).expect("small");
-        assert_eq!(hex(&bytes), format!("03{}", &DEVICE_SAMPLE_2[2..]));
+        assert_eq!(hex::encode(&bytes), format!("03{}", &DEVICE_SAMPLE_2[2..]));
         assert_eq!(decode_device(&bytes), Ok(unproven.clone()));
         let bytes = encode_device(&unproven, Release::FIRST).expect("small");
-        assert_eq!(hex(&bytes), DEVICE_SAMPLE_2);
+        assert_eq!(hex::encode(&bytes), DEVICE_SAMPLE_2);
     }
 
     #[test]
@@ -251,7 +245,7 @@ mod tests {
     #[test]
     fn golden_sample_of_a_shadow_in_format_1() {
         let bytes = encode_shadow(&shadow()).expect("small");
-        assert_eq!(hex(&bytes), SHADOW_SAMPLE);
+        assert_eq!(hex::encode(&bytes), SHADOW_SAMPLE);
         assert_eq!(decode_shadow(&bytes), Ok(shadow()));
         assert_eq!(decode_shadow(&[2]), Err(CodecError::Format(2)));
     }

@@ -79,7 +79,7 @@ pub(super) fn signature(
         let key = hmac::Key::new(hmac::HMAC_SHA256, &tag);
         tag = hmac::sign(&key, part.as_bytes()).as_ref().to_vec();
     }
-    let tag = hex(&tag);
+    let tag = hex::encode(&tag);
     let authorization = format!(
         "AWS4-HMAC-SHA256 Credential={name}/{scope}, SignedHeaders={signed}, Signature={tag}"
     );
@@ -87,11 +87,5 @@ pub(super) fn signature(
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }

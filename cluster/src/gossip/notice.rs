@@ -1,7 +1,8 @@
 //! What gossip noticed.
 
 /// What changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Noticed {
     /// A member is there.
     Up,
@@ -26,13 +27,7 @@ impl Noticed {
     ];
 
     /// Its name in metrics.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::Down => "down",
-            Self::Again => "again",
-            Self::Renewed => "renewed",
-            Self::Doubted => "doubted",
-        }
+    pub(super) fn name(self) -> &'static str {
+        self.into()
     }
 }

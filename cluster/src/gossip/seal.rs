@@ -27,7 +27,8 @@ pub(super) const OVERHEAD: usize = HEAD + TAG;
 const SENDERS_MAX: usize = 1024;
 
 /// Why a packet changed nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Rubbish {
     /// Shorter or longer than any packet.
     Size,
@@ -64,18 +65,8 @@ impl Rubbish {
     ];
 
     /// Its name in metrics.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Size => "size",
-            Self::Format => "format",
-            Self::Cluster => "cluster",
-            Self::Key => "key",
-            Self::Forged => "forged",
-            Self::Mirrored => "mirrored",
-            Self::Replayed => "replayed",
-            Self::Stale => "stale",
-            Self::Content => "content",
-        }
+    pub(super) fn name(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -53,7 +53,8 @@ pub fn describe() {
 }
 
 /// Why a connection did not come to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Refusal {
     /// Too many are half open.
     Limit,
@@ -72,6 +73,7 @@ pub enum Refusal {
     /// It was removed from the cluster.
     Removed,
     /// The other side refused us, and said why.
+    #[strum(serialize = "turned_away")]
     Turned,
     /// Its disk, or ours, has gone back in time. Not refused any more; the series stays for who asks for it.
     Regressed,
@@ -92,18 +94,7 @@ impl Refusal {
     ];
 
     fn name(self) -> &'static str {
-        match self {
-            Self::Limit => "limit",
-            Self::Tls => "tls",
-            Self::Rubbish => "rubbish",
-            Self::Timeout => "timeout",
-            Self::Identity => "identity",
-            Self::Cluster => "cluster",
-            Self::Version => "version",
-            Self::Removed => "removed",
-            Self::Turned => "turned_away",
-            Self::Regressed => "regressed",
-        }
+        self.into()
     }
 }
 

@@ -193,7 +193,6 @@ fn members_of(members: StoredMembers) -> Membership<u64, EmptyNode> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::golden::hex;
 
     fn id(index: u64) -> Id {
         LogId::new(CommittedLeaderId::new(4, 2), index)
@@ -222,20 +221,20 @@ mod tests {
                 payload,
             };
             let bytes = encode_entry(&entry).expect("encodes");
-            assert_eq!(hex(&bytes), golden);
+            assert_eq!(hex::encode(&bytes), golden);
             assert_eq!(decode_entry(&bytes).expect("decodes"), entry);
         }
     }
 
     #[test]
     fn what_is_kept_beside_the_log_keeps_its_bytes() {
-        assert_eq!(hex(&encode_id(&id(9)).expect("encodes")), "01040209");
+        assert_eq!(hex::encode(encode_id(&id(9)).expect("encodes")), "01040209");
         for (vote, golden) in [
             (Vote::new(4, 2), "01040200"),
             (Vote::new_committed(4, 2), "01040201"),
         ] {
             let bytes = encode_vote(&vote).expect("encodes");
-            assert_eq!(hex(&bytes), golden);
+            assert_eq!(hex::encode(&bytes), golden);
             assert_eq!(decode_vote(&bytes).expect("decodes"), vote);
         }
         let applied = Applied {
@@ -243,7 +242,7 @@ mod tests {
             members: Members::new(Some(id(1)), members()),
         };
         let bytes = applied.encode().expect("encodes");
-        assert_eq!(hex(&bytes), "0101040209010402010102010203010203");
+        assert_eq!(hex::encode(&bytes), "0101040209010402010102010203010203");
         assert_eq!(Applied::decode(&bytes).expect("decodes"), applied);
     }
 }

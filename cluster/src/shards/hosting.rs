@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use strum::IntoEnumIterator as _;
 use tokio::sync::watch;
 use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::{
@@ -37,9 +38,7 @@ impl Shards {
     fn is_on_disk(&self, shard: ShardId) -> bool {
         let group = GroupId(u64::from(shard.0));
         !self.log.range(group).is_empty()
-            || Meta::ALL
-                .into_iter()
-                .any(|key| self.log.meta(group, key).is_some())
+            || Meta::iter().any(|key| self.log.meta(group, key).is_some())
     }
 
     /// Takes a started replica in.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use strum::IntoEnumIterator as _;
 
 use crate::measure::{Count, Latency, Sample};
 
@@ -97,8 +98,8 @@ impl Totals {
 
     /// All counts that are not 0.
     pub(super) fn counts(&self) -> BTreeMap<Count, u64> {
-        let counts = Count::ALL.map(|count| (count, self.count(count)));
-        counts.into_iter().filter(|(_, count)| *count > 0).collect()
+        let counts = Count::iter().map(|count| (count, self.count(count)));
+        counts.filter(|(_, count)| *count > 0).collect()
     }
 
     /// Failures by text.

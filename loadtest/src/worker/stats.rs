@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
+use strum::{EnumCount as _, IntoEnumIterator as _};
 
 use super::clock::Micros;
 use crate::measure::{Count, Latency, Sample};
@@ -13,8 +14,8 @@ const LATENCY_MAX: u64 = 3_600_000_000;
 const FAILURES_MAX: usize = 20;
 
 pub(super) struct Stats {
-    counts: [u64; Count::ALL.len()],
-    latencies: [Histogram<u32>; Latency::ALL.len()],
+    counts: [u64; Count::COUNT],
+    latencies: [Histogram<u32>; Latency::COUNT],
     failures: BTreeMap<String, u64>,
     lost_from: BTreeMap<u16, u64>,
 }
@@ -24,7 +25,7 @@ impl Stats {
         let histogram = Histogram::new_with_bounds(1, LATENCY_MAX, 3)
             .expect("the bounds are constants that hdrhistogram accepts");
         Self {
-            counts: [0; Count::ALL.len()],
+            counts: [0; Count::COUNT],
             latencies: std::array::from_fn(|_| histogram.clone()),
             failures: BTreeMap::new(),
             lost_from: BTreeMap::new(),
@@ -64,8 +65,8 @@ impl Stats {
 
     /// What to tell now; latencies are told once.
     pub(super) fn sample(&mut self) -> Sample {
-        let counts = Count::ALL.map(|count| (count, self.counts[count as usize]));
-        let latencies = Latency::ALL.into_iter().filter_map(|latency| {
+        let counts = Count::iter().map(|count| (count, self.counts[count as usize]));
+        let latencies = Latency::iter().filter_map(|latency| {
             let histogram = &mut self.latencies[latency as usize];
             if histogram.is_empty() {
                 return None;
@@ -77,7 +78,7 @@ impl Stats {
             Some((latency, values))
         });
         Sample {
-            counts: counts.into(),
+            counts: counts.collect(),
             latencies: latencies.collect(),
             failures: self.failures.clone(),
             lost_from: self.lost_from.clone(),

@@ -9,7 +9,8 @@ use umbel_core::{
 use crate::codec::varint::{Put as _, Reader};
 
 /// What an entry of a timeline is about. The numbers are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Kind {
     /// It came or went.
     Presence = 0,
@@ -37,15 +38,8 @@ impl Kind {
     ];
 
     /// The word for people and interfaces.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Presence => "presence",
-            Self::Configuration => "configuration",
-            Self::Execution => "execution",
-            Self::Error => "error",
-            Self::Registry => "registry",
-            Self::Event => "event",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

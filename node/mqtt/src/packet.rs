@@ -78,7 +78,8 @@ impl Packet {
 }
 
 /// The fifteen packet types; the value is the high half of the first byte.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 #[repr(u8)]
 pub enum PacketKind {
     /// CONNECT
@@ -141,24 +142,8 @@ impl PacketKind {
     }
 
     /// Label of this kind in metrics.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::ConnAck => "connack",
-            Self::Publish => "publish",
-            Self::PubAck => "puback",
-            Self::PubRec => "pubrec",
-            Self::PubRel => "pubrel",
-            Self::PubComp => "pubcomp",
-            Self::Subscribe => "subscribe",
-            Self::SubAck => "suback",
-            Self::Unsubscribe => "unsubscribe",
-            Self::UnsubAck => "unsuback",
-            Self::PingReq => "pingreq",
-            Self::PingResp => "pingresp",
-            Self::Disconnect => "disconnect",
-            Self::Auth => "auth",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -33,7 +33,8 @@ impl fmt::Debug for ListenerId {
 }
 
 /// What carries the bytes of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Transport {
     /// TCP.
     Tcp,
@@ -50,13 +51,8 @@ impl Transport {
     pub const ALL: [Self; 4] = [Self::Tcp, Self::Tls, Self::Ws, Self::Wss];
 
     /// Label of this transport in metrics, and its name in the configuration.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Tls => "tls",
-            Self::Ws => "ws",
-            Self::Wss => "wss",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 
     /// Whether bytes are encrypted.

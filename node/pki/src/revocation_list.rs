@@ -77,15 +77,7 @@ fn key_identifier(certificate: &CertificateDer<'_>) -> KeyIdMethod {
 }
 
 fn bytes(hex: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = hex.as_bytes().as_chunks::<2>() else {
-        return None;
-    };
-    let byte = |pair: &[u8; 2]| {
-        let pair = std::str::from_utf8(pair).ok()?;
-        u8::from_str_radix(pair, 16).ok()
-    };
-    let bytes: Option<Vec<_>> = pairs.iter().map(byte).collect();
-    bytes.filter(|bytes| !bytes.is_empty())
+    hex::decode(hex).ok().filter(|bytes| !bytes.is_empty())
 }
 
 fn moment(at: Timestamp) -> OffsetDateTime {

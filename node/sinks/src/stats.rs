@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
+use strum::IntoEnumIterator as _;
 use umbel_core::{
     catalog::Name,
     sink::{LastError, State, Status},
@@ -18,7 +19,8 @@ const LOG_EVERY: Duration = Duration::from_mins(1);
 const DETAIL_MAX: usize = 500;
 
 /// Why records were lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumIter)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Loss {
     SpoolFull,
     DiskFull,
@@ -31,28 +33,8 @@ pub(crate) enum Loss {
 }
 
 impl Loss {
-    const ALL: [Self; 8] = [
-        Self::SpoolFull,
-        Self::DiskFull,
-        Self::DiskSlow,
-        Self::DiskError,
-        Self::Damaged,
-        Self::TooLarge,
-        Self::DeadLettersFull,
-        Self::InboundRefused,
-    ];
-
-    const fn label(self) -> &'static str {
-        match self {
-            Self::SpoolFull => "spool_full",
-            Self::DiskFull => "disk_full",
-            Self::DiskSlow => "disk_slow",
-            Self::DiskError => "disk_error",
-            Self::Damaged => "damaged",
-            Self::TooLarge => "too_large",
-            Self::DeadLettersFull => "dead_letters_full",
-            Self::InboundRefused => "inbound_refused",
-        }
+    fn label(self) -> &'static str {
+        self.into()
     }
 }
 
@@ -98,7 +80,7 @@ impl Stats {
         ] {
             stats.count(name, 0);
         }
-        for loss in Loss::ALL {
+        for loss in Loss::iter() {
             stats.count_loss(loss, 0);
         }
         stats

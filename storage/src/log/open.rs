@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use raft_engine::env::FileSystem;
+use strum::IntoEnumIterator as _;
 use thiserror::Error;
 
 use super::{
@@ -189,7 +190,7 @@ pub(super) fn view_of(disk: &dyn Disk, group: GroupId) -> View {
     if let Some(since) = cut_of(disk, group) {
         range.end = range.end.min(since).max(range.start);
     }
-    let metas = Meta::ALL.into_iter().filter_map(|key| {
+    let metas = Meta::iter().filter_map(|key| {
         let value = disk.value(region_of(group), key_of(key))?;
         Some((key, Bytes::from(value)))
     });

@@ -8,11 +8,6 @@ const SAMPLE: &str = concat!(
     "1400000081febd5c010101fe3bec865d546889d60d2c8e6a42f7ae20",
 );
 
-fn hex(bytes: &[u8]) -> String {
-    let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
-}
-
 #[test]
 fn golden_sample_of_a_snapshot() {
     let table = Table::Shadow;
@@ -25,7 +20,7 @@ fn golden_sample_of_a_snapshot() {
     let mut writer = Writer::begin(Vec::new(), ShardId(3), &mark).expect("written");
     writer.row(table as u8, b"key", b"value").expect("written");
     let (bytes, _) = writer.finish().expect("written");
-    assert_eq!(hex(&bytes), SAMPLE);
+    assert_eq!(hex::encode(&bytes), SAMPLE);
     let mut rows = Vec::new();
     let read = read_rows(&mut bytes.as_slice(), ShardId(3), |table, key, value| {
         rows.push((table, key.to_vec(), value.to_vec()));

@@ -4,7 +4,6 @@ use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
 use super::*;
-use crate::wire::golden::hex;
 
 const IDENTITY: &str = "010203000a00000109000a0000010807017a000200";
 
@@ -23,7 +22,7 @@ fn identity() -> Identity {
 
 fn keeps<T: Serialize + DeserializeOwned>(value: &T, golden: &str) {
     let bytes = encode(value).expect("encodes");
-    assert_eq!(hex(&bytes), golden);
+    assert_eq!(hex::encode(&bytes), golden);
     let read: T = decode(&bytes).expect("it reads what it writes");
     assert_eq!(encode(&read).expect("encodes"), bytes);
 }

@@ -347,23 +347,19 @@ mod tests {
     /// Byte for byte, as release 0.1.0 says and hears them.
     #[test]
     fn first_words_keep_their_bytes() {
-        let digits = |bytes: Vec<u8>| -> String {
-            let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            digits.concat()
-        };
         let said = concat!(
             "756d62656c2d6c6b3100",
             "0100010005686f757365",
             "0100000000000000020000000000000003000000000000000400000000000000",
             "0305302e312e30"
         );
-        assert_eq!(digits(hello().encode()), said);
+        assert_eq!(hex::encode(hello().encode()), said);
         let heard = concat!(
             "756d62656c2d6c6b1e00",
             "010100090000000000000008000000000000000004000000",
             "05302e322e30"
         );
-        assert_eq!(digits(welcome().encode()), heard);
+        assert_eq!(hex::encode(welcome().encode()), heard);
     }
 
     #[test]

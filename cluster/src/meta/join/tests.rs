@@ -1,7 +1,6 @@
 use umbel_core::cluster::{Addresses, Roles};
 
 use super::*;
-use crate::wire::golden::hex;
 
 /// A newcomer may be of the next release, or of the one before.
 #[test]
@@ -23,7 +22,7 @@ fn what_a_newcomer_asks_and_is_given_keeps_its_bytes() {
     };
     let secret = "01".repeat(32);
     let asked = format!("01{secret}020203000a00000109000a0000010900017a0101010176");
-    assert_eq!(hex(&wire::encode(&request)), asked);
+    assert_eq!(hex::encode(wire::encode(&request)), asked);
     let grant = JoinGrant {
         node: NodeId(2),
         cluster: ClusterId(7),
@@ -35,5 +34,5 @@ fn what_a_newcomer_asks_and_is_given_keeps_its_bytes() {
         peers: vec![(NodeId(1), address)],
     };
     let given = "010207400101010201010103010101000a00000109";
-    assert_eq!(hex(&wire::encode(&grant)), given);
+    assert_eq!(hex::encode(wire::encode(&grant)), given);
 }

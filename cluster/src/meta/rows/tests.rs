@@ -10,7 +10,6 @@ use umbel_core::{
 use umbel_storage::Operation;
 
 use super::*;
-use crate::wire::golden::hex;
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
@@ -110,7 +109,10 @@ fn rows_are_written_and_read_as_the_first_release_did() {
         let Operation::Put(value) = &written.operation else {
             panic!("a row is stored");
         };
-        assert_eq!(format!("{}={}", hex(&written.key), hex(value)), golden);
+        assert_eq!(
+            format!("{}={}", hex::encode(&written.key), hex::encode(value)),
+            golden
+        );
         assert_eq!(row(&written.key, value).unwrap(), sample);
     }
 }
@@ -121,7 +123,7 @@ fn the_sealing_key_is_a_row_of_its_own() {
     let Operation::Put(value) = &written.operation else {
         panic!("a row is stored");
     };
-    let stored = format!("{}={}", hex(&written.key), hex(value));
+    let stored = format!("{}={}", hex::encode(&written.key), hex::encode(value));
     assert_eq!(stored, "0a=01020708");
 }
 

@@ -7,7 +7,6 @@ use umbel_core::cluster::{
 };
 
 use super::*;
-use crate::wire::golden::hex;
 
 fn addresses() -> Addresses {
     Addresses {
@@ -103,7 +102,11 @@ fn questions_keep_their_bytes() {
     for (command, golden) in commands {
         let id = RequestId(5);
         let ask = Ask::Command(Request { id, command });
-        assert_eq!(hex(&frame(&ask)), format!("02010005{golden}"), "{ask:?}");
+        assert_eq!(
+            hex::encode(frame(&ask)),
+            format!("02010005{golden}"),
+            "{ask:?}"
+        );
     }
     let fence = Fence {
         term: Term(4),
@@ -121,10 +124,13 @@ fn questions_keep_their_bytes() {
             shard,
             order,
         };
-        assert_eq!(hex(&frame(&ask)), format!("0201020409fb2c01{golden}"));
+        assert_eq!(
+            hex::encode(frame(&ask)),
+            format!("0201020409fb2c01{golden}")
+        );
     }
-    assert_eq!(hex(&frame(&Ask::Observe)), "020101");
-    assert_eq!(hex(&frame(&Ask::Seal)), "020105");
+    assert_eq!(hex::encode(frame(&Ask::Observe)), "020101");
+    assert_eq!(hex::encode(frame(&Ask::Seal)), "020105");
 }
 
 #[test]
@@ -153,7 +159,7 @@ fn changes_of_the_catalog_keep_their_bytes() {
             by: "b".to_owned(),
         };
         let id = RequestId(5);
-        hex(&frame(&Ask::Catalog(CatalogRequest { id, change })))
+        hex::encode(frame(&Ask::Catalog(CatalogRequest { id, change })))
     });
     let golden = [
         "0201030500016e00027b7d00000162",
@@ -167,7 +173,7 @@ fn changes_of_the_catalog_keep_their_bytes() {
         "0201030502016e050300000162",
     ];
     assert_eq!(asked, golden);
-    assert_eq!(hex(&frame(&Ask::CatalogRevision)), "020104");
+    assert_eq!(hex::encode(frame(&Ask::CatalogRevision)), "020104");
 }
 
 #[test]
@@ -191,10 +197,10 @@ fn orders_about_certificates_keep_their_bytes() {
         },
         Order::AdmitDevice { device, until },
     ];
-    let asked = hex(&frame(&Ask::Revoke(orders))).replace(&"ab".repeat(32), "ID");
+    let asked = hex::encode(frame(&Ask::Revoke(orders))).replace(&"ab".repeat(32), "ID");
     let golden = "0201060400IDfb2c0101IDfb2c0102016403fb2c01030164fb2c01";
     assert_eq!(asked, golden);
-    let answers = [Some(7), None].map(|row| hex(&wire::encode(&Answer::Revoked(row))));
+    let answers = [Some(7), None].map(|row| hex::encode(wire::encode(&Answer::Revoked(row))));
     assert_eq!(answers, ["01080107", "010800"]);
 }
 
@@ -203,7 +209,7 @@ fn uses_of_tokens_keep_their_bytes() {
     use umbel_core::{catalog::Name, time::Timestamp};
 
     let uses = vec![(Name::parse("n").unwrap(), Timestamp::from_millis(300))];
-    assert_eq!(hex(&frame(&Ask::Uses(uses))), "02010701016efb2c01");
+    assert_eq!(hex::encode(frame(&Ask::Uses(uses))), "02010701016efb2c01");
 }
 
 #[test]
@@ -231,7 +237,7 @@ fn answers_about_the_catalog_keep_their_bytes() {
         Err(Rejected::Full { what, max: 8 }),
         Err(Rejected::TooOld { oldest }),
     ]
-    .map(|decided| hex(&wire::encode(&Answer::Catalog(decided))));
+    .map(|decided| hex::encode(wire::encode(&Answer::Catalog(decided))));
     let golden = [
         "0106000001",
         "0106000102",
@@ -248,7 +254,7 @@ fn answers_about_the_catalog_keep_their_bytes() {
     ];
     assert_eq!(answered, golden);
     let latest = Answer::CatalogRevision(300);
-    assert_eq!(hex(&wire::encode(&latest)), "0107fb2c01");
+    assert_eq!(hex::encode(wire::encode(&latest)), "0107fb2c01");
 }
 
 #[test]
@@ -296,7 +302,10 @@ fn answers_keep_their_bytes() {
         (Rejected::Needed { node, groups: 65 }, "0c0241"),
     ] {
         let answer = Answer::Decided(Err(rejected));
-        assert_eq!(hex(&wire::encode(&answer)), format!("010001{golden}"));
+        assert_eq!(
+            hex::encode(wire::encode(&answer)),
+            format!("010001{golden}")
+        );
     }
     let led = Led {
         shard,
@@ -323,7 +332,7 @@ fn answers_keep_their_bytes() {
         (Answer::Failed("w".to_owned()), "050177"),
     ] {
         assert_eq!(
-            hex(&wire::encode(&answer)),
+            hex::encode(wire::encode(&answer)),
             format!("01{golden}"),
             "{answer:?}"
         );

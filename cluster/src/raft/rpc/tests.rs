@@ -1,7 +1,7 @@
 //! What members of a group say to each other keeps its bytes: nodes of two releases replicate together.
 
 use super::*;
-use crate::wire::golden::{hex, keeps};
+use crate::wire::golden::keeps;
 
 const VOTE: VoteSeen = VoteSeen {
     term: 4,
@@ -91,6 +91,6 @@ fn a_frame_keeps_its_bytes() {
         body: Bytes::from_static(b"ab"),
     };
     let frame = encode_frame(&[envelope(false), envelope(true)]);
-    assert_eq!(hex(&frame), "0102090300026162090301026162");
+    assert_eq!(hex::encode(&frame), "0102090300026162090301026162");
     assert_eq!(decode_frame(&frame).expect("read").len(), 2);
 }

@@ -17,11 +17,6 @@ use crate::{
     summary::Summary,
 };
 
-fn hex(bytes: &[u8]) -> String {
-    let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
-}
-
 fn packed(values: &[f64]) -> Vec<u8> {
     let mut body = Vec::new();
     for value in values {
@@ -96,7 +91,7 @@ fn a_batch_and_a_chunk_keep_their_format() {
     batch.push("a", (2000, 2040), "v\n", &packed(&[0.1 + 0.2]));
     batch.push("a", (3000, 3000), "t\nh\n", &packed(&[21.75, 41.0]));
     assert_eq!(
-        hex(batch.bytes()),
+        hex::encode(batch.bytes()),
         "016100d00f0004f11a800504740a680a016101a010500907343333333333d33f02760a016100800f0005f28f029005"
     );
 
@@ -119,7 +114,7 @@ fn a_batch_and_a_chunk_keep_their_format() {
         body: &body,
     };
     assert_eq!(
-        hex(&row.encode()),
+        hex::encode(&row.encode()),
         "0161070202d00fa01f00000000010502cc2132000204005002000101a01f50030a07e8cc99b3e6cc99d37f70282556"
     );
     assert_eq!(Row::decode(&row.encode()), Some(row));
@@ -153,7 +148,7 @@ fn hourly_rows_events_and_keys_keep_their_format() {
     };
     day.metrics.entry("t".to_owned()).or_default()[8] = summary;
     assert_eq!(
-        hex(&day.encode(&mut Dictionary::default())),
+        hex::encode(&day.encode(&mut Dictionary::default())),
         "8002904e010b800206002801920401ee0a"
     );
 
@@ -173,7 +168,7 @@ fn hourly_rows_events_and_keys_keep_their_format() {
     for (event, stored) in [(presence, "000004015809"), (note, "01050173027b7d")] {
         let mut bytes = Vec::new();
         event.encode(&mut bytes);
-        assert_eq!(hex(&bytes), stored);
+        assert_eq!(hex::encode(&bytes), stored);
         assert_eq!(Event::decode(&bytes), Some(event));
     }
 

@@ -1,6 +1,7 @@
 //! What the broker counts. Names and labels are closed sets; no id ever becomes a label.
 
 use metrics::{Counter, counter, describe_counter, describe_gauge, gauge};
+use strum::IntoEnumIterator as _;
 use umbel_core::message::Qos;
 
 use super::sessions::Backlog;
@@ -54,7 +55,7 @@ pub fn describe() {
         "Messages dropped instead of being delivered to a client, by reason"
     );
     // A rate needs a value to rise from.
-    for reason in Drop::ALL {
+    for reason in Drop::iter() {
         counter!(DROPPED, "reason" => reason.label()).increment(0);
     }
     describe_counter!(REFUSED, "Client requests denied by a policy, by action");
@@ -96,7 +97,8 @@ pub fn describe() {
 }
 
 /// Why a message did not reach one client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::EnumIter)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Drop {
     /// The client's queue is full.
     QueueFull,
@@ -119,30 +121,8 @@ pub(crate) enum Drop {
 }
 
 impl Drop {
-    const ALL: [Self; 9] = [
-        Self::QueueFull,
-        Self::Expired,
-        Self::TooLarge,
-        Self::NotAuthorized,
-        Self::NotStored,
-        Self::ConnectionEnded,
-        Self::Unreadable,
-        Self::NodeUnreachable,
-        Self::Withdrawn,
-    ];
-
-    pub(crate) const fn label(self) -> &'static str {
-        match self {
-            Self::QueueFull => "queue_full",
-            Self::Expired => "expired",
-            Self::TooLarge => "too_large",
-            Self::NotAuthorized => "not_authorized",
-            Self::NotStored => "not_stored",
-            Self::ConnectionEnded => "connection_ended",
-            Self::Unreadable => "unreadable",
-            Self::NodeUnreachable => "node_unreachable",
-            Self::Withdrawn => "withdrawn",
-        }
+    pub(crate) fn label(self) -> &'static str {
+        self.into()
     }
 }
 

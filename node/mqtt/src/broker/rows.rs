@@ -287,12 +287,6 @@ mod tests {
         }
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes
-            .iter()
-            .fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
-    }
-
     #[test]
     fn rows_of_format_one_are_read_by_every_release() {
         let delivery = Delivery {
@@ -305,7 +299,7 @@ mod tests {
             share: None,
         };
         let queued = "0103612f620568656c6c6f020101026d65fbe80301fbd0070101010104746578740001013701016b0176010001fb2c0100";
-        assert_eq!(hex(&encode_queued(&delivery)), queued);
+        assert_eq!(hex::encode(encode_queued(&delivery)), queued);
         let back = decode_queued(9, &encode_queued(&delivery)).expect("decodes");
         assert_eq!(
             (back.message.as_ref(), back.qos, back.sequence),
@@ -321,7 +315,7 @@ mod tests {
         };
         let row = encode_queued(&shared);
         let text = "0a2473686172652f672f61";
-        assert_eq!(hex(&row), format!("02{}{text}", &queued[2..]));
+        assert_eq!(hex::encode(&row), format!("02{}{text}", &queued[2..]));
         assert_eq!(decode_queued(9, &row).expect("decodes").share, shared.share);
 
         let options = Options {
@@ -330,7 +324,7 @@ mod tests {
             retain_as_published: false,
             id: None,
         };
-        assert_eq!(hex(&encode_subscription(options)), "0101010000");
+        assert_eq!(hex::encode(encode_subscription(options)), "0101010000");
         assert_eq!(decode_subscription(&[1, 1, 1, 0, 0]), Ok(options));
         assert_eq!(decode_retained(&encode_retained(&message())), Ok(message()));
         let written = Message {
@@ -338,8 +332,8 @@ mod tests {
             ..message()
         };
         let row = encode_written(&written, written.epoch);
-        let known = &hex(&encode_retained(&message()))[2..];
-        assert_eq!(hex(&row), format!("02{known}07"));
+        let known = &hex::encode(encode_retained(&message()))[2..];
+        assert_eq!(hex::encode(&row), format!("02{known}07"));
         assert_eq!(decode_retained(&row), Ok(written));
         assert!(decode_queued(1, &encode_released()).is_ok_and(|row| row.released));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use strum::IntoEnumIterator as _;
 
 use super::*;
 use crate::memory::MemoryLog;
@@ -263,7 +264,9 @@ fn content(site: &dyn Site) -> Content {
             .log()
             .read(id, site.log().range(id), usize::MAX)
             .expect("readable");
-        let metas = Meta::ALL.map(|key| site.log().meta(id, key)).to_vec();
+        let metas = Meta::iter()
+            .map(|key| site.log().meta(id, key))
+            .collect::<Vec<_>>();
         (group, (entries, metas))
     };
     (0..3).map(of).collect()

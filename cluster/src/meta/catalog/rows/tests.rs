@@ -2,7 +2,6 @@ use umbel_core::time::Timestamp;
 use umbel_storage::Operation;
 
 use super::*;
-use crate::wire::golden::hex;
 
 /// Rows as release 0.2.0 writes them, key and value. They stay as they are: a new format gets a new sample.
 const HEAD: &str = "01=01fb2c010209";
@@ -52,7 +51,7 @@ fn rows_keep_their_bytes() {
         let Operation::Put(value) = &write.operation else {
             panic!("a row is stored");
         };
-        format!("{}={}", hex(&write.key), hex(value))
+        format!("{}={}", hex::encode(&write.key), hex::encode(value))
     });
     assert_eq!(written, [HEAD, CURRENT, NOTE, OLDER, LAST_USE]);
 }

@@ -257,8 +257,7 @@ fn said<T: Serialize + DeserializeOwned>(message: &T) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     let read: T = codec::decode(1, &bytes).expect("it reads what it writes");
     assert_eq!(codec::encode(1, &read).as_ref(), Ok(&bytes));
-    let digits = bytes.iter().skip(1).map(|byte| format!("{byte:02x}"));
-    digits.collect()
+    hex::encode(&bytes[1..])
 }
 
 #[test]
