@@ -19,10 +19,10 @@ mod cluster;
 mod control;
 mod edge;
 mod history;
+mod malformed;
 mod oracle;
 mod queue;
 mod report;
-mod rubbish;
 mod seeds;
 mod site;
 mod worker;
@@ -52,7 +52,7 @@ enum Command {
     /// Kill, pause, restart and partition cluster nodes under load, and check the history of operations. Partitions require root.
     Cluster(cluster::Options),
     /// Send malformed packets over many connections, and check that a well-behaved client is not affected.
-    Rubbish(rubbish::Options),
+    Rubbish(malformed::Options),
     /// Kill a device (`umbel-edge`) and cut its power while it queues events. Then check which events the node received.
     Edge(edge::queue::Options),
     /// Measure the memory and CPU time of a device that reports once per second.
@@ -68,7 +68,7 @@ async fn main() -> Result<ExitCode> {
         Command::Kill(options) => campaign::kill(options).await,
         Command::Powercut(options) => campaign::powercut(options).await,
         Command::Cluster(options) => cluster::run(options).await,
-        Command::Rubbish(options) => rubbish::run(options).await,
+        Command::Rubbish(options) => malformed::run(options).await,
         Command::Edge(options) => edge::queue::run(options).await,
         Command::EdgeCost(options) => edge::cost::run(options).await,
         Command::Control(options) => control::write(&options).map(|()| ExitCode::SUCCESS),

@@ -10,7 +10,6 @@
 //!
 //! Deliberately absent: MQTT, HTTP, sessions, actors, and any idea of what a row means.
 
-mod attention;
 mod batcher;
 mod clock;
 mod clock_offsets;
@@ -37,8 +36,9 @@ mod shard;
 mod shards;
 mod shared_time;
 pub mod status;
+mod tick_rate;
 mod ticker;
-mod vouched;
+mod verified_voters;
 pub mod wire;
 
 pub use clock_offsets::{ClockOffset, ClockOffsets};
@@ -48,7 +48,7 @@ pub use error::StartError;
 pub use identity::{begin_life, life, stored_identity};
 pub use local_health::LocalHealth;
 pub use owners::Owners;
-pub use raft::claim::{Claimed, claim_alone, find_map};
+pub use raft::force_single_voter::{Claimed, claim_alone, find_map};
 pub use shards::{ChangeError, Changed, Members, Shards};
 pub use shared_time::SharedTime;
 pub use status::{Health, Role, ShardStatus};

@@ -42,7 +42,7 @@ use crate::{
         rpc::{Answer, Ask, NO_GROUP},
     },
     replicas::Hosted,
-    vouched::Vouched,
+    verified_voters::Vouched,
 };
 
 /// When a node that has not answered is told again. One that was just started has its link before its groups, and elects

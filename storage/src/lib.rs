@@ -6,13 +6,13 @@
 pub mod codec;
 pub mod crash;
 mod digest;
-mod guard;
 pub mod ledger;
 pub mod log;
 pub mod memory;
 pub mod metrics;
 pub mod nodes;
-mod private;
+mod panic_guard;
+mod permissions;
 pub mod record;
 pub mod snapshot;
 pub mod space;

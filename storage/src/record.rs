@@ -5,7 +5,7 @@
 //! sample is a new format, and [`decode_device`] and [`decode_shadow`] get a step from the one before. The rows of
 //! the broker (subscriptions, queues, retained) follow the same rule in the broker.
 
-mod before;
+mod v1;
 
 use umbel_core::{cluster::Release, device::DeviceRecord, shadow::StoredShadow};
 
@@ -40,7 +40,7 @@ pub fn decode_device(bytes: &[u8]) -> Result<DeviceRecord, CodecError> {
             record.unproven = true;
             Ok(record)
         },
-        (DEVICE_1, body) => codec::decode_body::<before::DeviceRecord1>(body).map(Into::into),
+        (DEVICE_1, body) => codec::decode_body::<v1::DeviceRecord1>(body).map(Into::into),
         (format, _) => Err(CodecError::Format(format)),
     }
 }

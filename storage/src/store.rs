@@ -4,9 +4,9 @@
 //! *wrong*: every row is sealed, every shard has a digest, and what does not match is not served.
 
 mod apply;
+mod blobs;
 mod check;
 mod incoming;
-mod large;
 mod open;
 mod pinned;
 mod progress;
@@ -35,8 +35,8 @@ use self::{
 };
 use crate::{
     crash, digest,
-    guard::guarded,
     metrics::state as names,
+    panic_guard::guarded,
     snapshot::{self, Snapshot},
     space::{Purpose, Space},
     state::{Health, Mark, State, StateError},

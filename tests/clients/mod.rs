@@ -1,8 +1,8 @@
 //! Other people's clients, unmodified.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod conformance;
 mod control;
-mod rows;
 
 use umbel_tests::{Node, eventually, mosquitto_pub, mosquitto_sub, python};
 

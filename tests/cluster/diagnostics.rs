@@ -1,10 +1,6 @@
 //! The map and the live tools answer for the whole cluster at any node, within the rights of who asks.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader, Write as _},
-    net::TcpStream,
-};
+use std::{fs, io::BufRead as _};
 
 use serde_json::{Value, json};
 use umbel_testbed::http;

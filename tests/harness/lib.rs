@@ -10,27 +10,27 @@
 )]
 
 mod cluster;
+mod configured_node;
 mod deploy;
 mod events;
 mod https;
-mod line;
 mod member;
 mod mqtt;
 mod node;
 mod postgres;
 mod programs;
 mod receiver;
-mod served;
 mod servers;
 mod session;
+mod site_proxy;
 
 use std::{fmt::Display, time::Duration};
 
 pub use cluster::{Cluster, Plan};
+pub use configured_node::{Authority, Served};
 pub use deploy::{compare, deploy};
 pub use events::Events;
 pub use https::{Exchange, Https};
-pub use line::Line;
 pub use member::Member;
 pub use mqtt::{Wire, connect_packet, framed};
 pub use node::{Endpoints, Node};
@@ -40,9 +40,9 @@ pub use programs::{
     python_beside, schemathesis, search_path, umbel,
 };
 pub use receiver::{Received, Receiver, Reply};
-pub use served::{Authority, Served};
 pub use servers::{Server, tansu, venv};
 pub use session::{Message, Session, Will};
+pub use site_proxy::Line;
 pub use umbel_testbed::{
     Outcome, SlowDisk,
     http::{Answer, request},

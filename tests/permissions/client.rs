@@ -1,9 +1,7 @@
 //! HTTPS requests with a client certificate or an AWS signature.
 
 use std::{
-    fmt::Write as _,
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     path::Path,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
@@ -11,11 +9,11 @@ use std::{
 
 use ring::{digest, hmac};
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use umbel_core::time::Timestamp;
-use umbel_tests::{Answer, Exchange, PATIENCE};
+use umbel_tests::{Answer, Exchange};
 
 /// Trusts the CA in `ca`, and presents the certificate and key of `identity`.
 pub(super) fn tls(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {

@@ -5,7 +5,7 @@
     reason = "a test fails by panicking"
 )]
 
-mod authorities;
+mod cas;
 mod client;
 mod fleet;
 mod grants;

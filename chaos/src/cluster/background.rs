@@ -23,7 +23,7 @@ use crate::{
     worker::connect,
 };
 
-use super::gaps::Happened;
+use super::downtime::Happened;
 
 /// Devices at each node.
 const AT_EACH: usize = 3;

@@ -13,8 +13,8 @@ use umbel_testbed::{Network, SlowDisk};
 
 use super::{
     Options,
-    caller::{DUE_WITHIN, DueUpdates},
-    gaps::Happened,
+    api_worker::{DUE_WITHIN, DueUpdates},
+    downtime::Happened,
     network_faults::Weather,
     nodes::{Nodes, Shard},
     points::POINTS,

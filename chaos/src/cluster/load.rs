@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, Result};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{Options, caller::Caller, nodes::Nodes, rollouts};
+use super::{Options, api_worker::Caller, nodes::Nodes, rollouts};
 use crate::{
     history::History,
     queue::{Queue, Readers},

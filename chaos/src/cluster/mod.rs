@@ -4,13 +4,14 @@
 //! The load is shadow updates and reads by MQTT and by HTTP through all nodes, several workers to a device, and queues
 //! with readers that come and go; the rules are the oracle's, whichever node said what.
 
+mod api_worker;
 mod background;
-mod caller;
+mod cpu_limit;
 mod crash_points;
+mod downtime;
 mod drive;
-mod gaps;
-mod inside;
 mod load;
+mod namespace;
 mod network_faults;
 mod nodes;
 mod plan;
@@ -18,7 +19,6 @@ mod points;
 mod resource_faults;
 mod rollouts;
 mod schedule;
-mod starved;
 
 use std::{fs, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use self::{
-    background::Steady, drive::Drive, gaps::Happened, load::Load, nodes::Nodes, plan::Plan,
+    background::Steady, downtime::Happened, drive::Drive, load::Load, nodes::Nodes, plan::Plan,
     schedule::Kind,
 };
 use crate::{
@@ -146,7 +146,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let died = drive.tell_points();
     let is_void = !died && options.faults.contains(&Kind::CrashPoint);
     let void = is_void.then(|| "no node died at a point: does the program have them?".to_owned());
-    let mut breaches = gaps::moved(&drive.happened);
+    let mut breaches = downtime::moved(&drive.happened);
     if let Some(steady) = &steady {
         breaches.extend(steady.judge(&drive.happened)?);
     }
@@ -188,7 +188,7 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
 /// cluster takes more.
 async fn use_all(options: &Options, nodes: &Nodes, history: &Arc<History>) -> Result<()> {
     let within = Duration::from_secs(options.heals_within);
-    let mut marker = caller::LAST_MARKERS;
+    let mut marker = api_worker::LAST_MARKERS;
     let mut update = || {
         marker += 1;
         Action::Update {
@@ -199,9 +199,9 @@ async fn use_all(options: &Options, nodes: &Nodes, history: &Arc<History>) -> Re
     for n in 0..options.devices {
         let device = device(n, options.devices);
         for up in nodes.sites.iter().filter_map(Site::here) {
-            caller::until_served(history, &device, &up, within, || Action::Read).await?;
-            caller::until_served(history, &device, &up, within, &mut update).await?;
-            caller::until_served(history, &device, &up, within, || Action::Read).await?;
+            api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
+            api_worker::until_served(history, &device, &up, within, &mut update).await?;
+            api_worker::until_served(history, &device, &up, within, || Action::Read).await?;
         }
     }
     Ok(())
@@ -217,7 +217,7 @@ struct Found {
 #[derive(Serialize)]
 struct Written<'a> {
     faults: &'a [Happened],
-    figures: std::collections::BTreeMap<String, gaps::Figures>,
+    figures: std::collections::BTreeMap<String, downtime::Figures>,
 }
 
 fn conclude(
@@ -227,14 +227,14 @@ fn conclude(
     events: &Events,
     folder: &std::path::Path,
 ) -> Result<ExitCode> {
-    let figures = gaps::figures(events, &found.happened, options.shards);
+    let figures = downtime::figures(events, &found.happened, options.shards);
     for (kind, figures) in &figures {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
             figures.shards, figures.p50, figures.p99, figures.max
         );
     }
-    let during = gaps::during(events, &found.happened);
+    let during = downtime::during(events, &found.happened);
     let changed: usize = found.happened.iter().map(|fault| fault.changed).sum();
     let healed = found.happened.iter().map(|fault| fault.healed).max();
     println!(

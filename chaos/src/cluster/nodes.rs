@@ -12,7 +12,7 @@ use umbel_testbed::{
     Clock, Disk, Endpoints, Launcher, Network, Process, http, is_whole, link_address,
 };
 
-use super::{inside::Inside, plan::Plan};
+use super::{namespace::Inside, plan::Plan};
 use crate::site::{Site, Sites};
 
 /// How long a new cluster may take.

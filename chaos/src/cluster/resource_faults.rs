@@ -7,10 +7,10 @@ use tokio::time::sleep;
 use umbel_testbed::SETTLE;
 
 use super::{
+    cpu_limit::Starved,
     network_faults::{self, Weather, calm},
     nodes::Nodes,
     schedule::Step,
-    starved::Starved,
 };
 
 /// What a starved node is left of one processor.

@@ -11,12 +11,12 @@ use umbel_core::ids::NodeId;
 
 use super::{
     Member,
-    chance::Chance,
+    encryption::{NoRandomness, Rubbish, Seal},
+    event::Noticed,
+    filter::{MEMBERS_MAX, Screen},
     identity::Identity,
     keys::Keys,
-    notice::Noticed,
-    screen::{MEMBERS_MAX, Screen},
-    seal::{NoRandomness, Rubbish, Seal},
+    rng::Chance,
     settings::Settings,
     wire::{self, Content, Wire},
 };

@@ -11,7 +11,7 @@ use foca::{Codec, Message, State};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-use super::{identity::Identity, seal::Rubbish, wire::Wire};
+use super::{encryption::Rubbish, identity::Identity, wire::Wire};
 
 /// Most members held. Only who has the key can add any; this is against a defect.
 pub(super) const MEMBERS_MAX: usize = 1024;

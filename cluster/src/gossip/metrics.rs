@@ -2,7 +2,7 @@
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
-use super::{notice::Noticed, seal::Rubbish};
+use super::{encryption::Rubbish, event::Noticed};
 
 /// Packets, by `direction`: in (opened), out.
 pub const PACKETS: &str = "umbel_gossip_packets_total";

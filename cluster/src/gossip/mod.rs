@@ -6,15 +6,15 @@
 //!
 //! [`core`] is the whole of it without sockets and clocks; [`task`] is the shell around it.
 
-mod chance;
 mod core;
+mod encryption;
+mod event;
+mod filter;
 mod identity;
 mod keys;
 pub mod metrics;
-mod notice;
 mod replay;
-mod screen;
-mod seal;
+mod rng;
 mod settings;
 mod task;
 mod wire;
@@ -32,9 +32,9 @@ use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
 pub use self::{
+    encryption::NoRandomness,
     identity::{Identity, ZONE_BYTES_MAX},
     keys::{Key, Keys, SECRET_BYTES},
-    seal::NoRandomness,
     settings::Settings,
 };
 

@@ -9,7 +9,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{Member, Order, core::Core, metrics::Meters, notice::Noticed};
+use super::{Member, Order, core::Core, event::Noticed, metrics::Meters};
 use crate::{LocalHealth, clock::Moment, local_health::STALL};
 
 /// Larger than any packet of ours; what is longer is cut, and refused.

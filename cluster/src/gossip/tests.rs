@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use net::{Net, address};
 
-use super::{notice::Noticed, seal::Rubbish};
+use super::{encryption::Rubbish, event::Noticed};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SEEDS: std::ops::Range<u64> = 0..8;

@@ -11,9 +11,9 @@ use umbel_core::{
 use umbel_storage::{PeerError, nodes::Reach};
 
 use super::{
+    messages::{Answer, Ask},
     rows,
     service::{Inner, MetaError},
-    words::{Answer, Ask},
 };
 
 /// How long a command is tried: longer than an election with a node that died.

@@ -24,8 +24,8 @@ use umbel_core::{
 use umbel_storage::nodes::Reach;
 
 use super::{
+    messages::{Answer, Ask, Fence, Holding, Led, Order},
     service::Inner,
-    words::{Answer, Ask, Fence, Holding, Led, Order},
 };
 use crate::metrics::{MOVING, NODES, ORDERS};
 

@@ -4,7 +4,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use umbel_core::ids::{ShardId, Term};
 use umbel_storage::{Refusal, Write, crash};
 
-use super::{groups::Groups, rows, words::Answer};
+use super::{groups::Groups, messages::Answer, rows};
 
 /// Where one kind of decisions is made.
 #[derive(Default)]

@@ -10,8 +10,8 @@ use umbel_core::{
 
 use super::{
     driver::{Memory, observe},
+    messages::Answer,
     service::Inner,
-    words::Answer,
 };
 
 impl Inner {

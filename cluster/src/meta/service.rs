@@ -26,11 +26,11 @@ use super::{
     command::named,
     driver,
     groups::Groups,
+    leader_lock::Desk,
+    messages::{self, Answer, Ask, Fence},
     revocations::{self, RevocationStore},
     rows::RowError,
-    turn::Desk,
     view::{self, View},
-    words::{self, Answer, Ask, Fence},
 };
 use crate::{
     critical_task::critical_task,
@@ -311,12 +311,12 @@ impl Inner {
         ask: &Ask,
         within: Duration,
     ) -> Result<Answer, PeerError> {
-        let frame = words::frame(ask);
+        let frame = messages::frame(ask);
         let answer = self
             .transport
             .request(node, crate::link::Service::Control, frame, within)
             .await?;
-        words::answer(&answer).map_err(|error| PeerError::Refused {
+        messages::answer(&answer).map_err(|error| PeerError::Refused {
             node,
             why: error.to_string(),
         })

@@ -1,12 +1,12 @@
 //! One running group: a shard's log, its state, and openraft between them.
 
-mod answer;
 mod commit;
 mod elect;
 mod members;
-mod opening;
 pub(crate) mod probation;
+mod rpc_handler;
 mod snapshots;
+mod startup;
 mod timers;
 mod transfer;
 
@@ -32,7 +32,7 @@ use umbel_storage::{
 
 pub(crate) use self::elect::Act;
 pub use self::members::{ChangeError, Changed, Members};
-use self::opening::{Opened, Opening};
+use self::startup::{Opened, Opening};
 use crate::{
     clock::Moment,
     config::Config,
@@ -124,7 +124,7 @@ pub(crate) struct Group {
     timers: Mutex<timers::Timers>,
     campaigning: AtomicBool,
     stepping_down: AtomicBool,
-    /// What openraft is asked by others, at a time; see [`answer`].
+    /// What openraft is asked by others, at a time; see [`rpc_handler`].
     appending: Semaphore,
     voting: Semaphore,
     /// Takes no proposals: ownership is being handed over.
@@ -210,8 +210,8 @@ impl Group {
                 timers: Mutex::new(timers::Timers::new(promised.unwrap_or_default())),
                 campaigning: AtomicBool::new(false),
                 stepping_down: AtomicBool::new(false),
-                appending: Semaphore::new(answer::APPENDS_MAX),
-                voting: Semaphore::new(answer::VOTES_MAX),
+                appending: Semaphore::new(rpc_handler::APPENDS_MAX),
+                voting: Semaphore::new(rpc_handler::VOTES_MAX),
                 fenced: AtomicBool::new(false),
                 probation: AtomicBool::new(probation),
                 writing: AsyncMutex::new(()),

@@ -6,21 +6,20 @@
 //! * [`state_machine`]: openraft's state machine over it; the fence.
 //! * [`recent`]: what log, state machine and group have in common; the last entries.
 //! * [`recover`]: what has to fit together before a group may run, and the rebuilding of a damaged state.
-//! * [`claim`]: one node alone, offline, after the others are lost.
+//! * [`force_single_voter`]: one node alone, offline, after the others are lost.
 //! * [`group`]: one running group: serving, electing, changing members, transferring.
 //! * [`lease`]: how long an owner may speak without asking.
 //! * [`followers`]: what an owner says to them past openraft.
 //! * [`rpc`], [`mux`], [`network`]: what members say to each other, how it travels, and how openraft says it.
-//! * [`bulk`]: snapshots on their way.
+//! * [`snapshot_transfer`]: snapshots on their way.
 
 #![expect(
     clippy::result_large_err,
     reason = "openraft's StorageError is large; its traits ask for it by value"
 )]
 
-pub(crate) mod bulk;
-pub(crate) mod claim;
 pub(crate) mod followers;
+pub(crate) mod force_single_voter;
 pub(crate) mod group;
 pub(crate) mod lease;
 pub(crate) mod log_store;
@@ -30,6 +29,7 @@ pub(crate) mod network;
 pub(crate) mod recent;
 pub(crate) mod recover;
 pub(crate) mod rpc;
+pub(crate) mod snapshot_transfer;
 pub(crate) mod state_machine;
 #[cfg(test)]
 mod suite;

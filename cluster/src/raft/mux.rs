@@ -26,7 +26,6 @@ use umbel_core::ids::NodeId;
 use umbel_storage::{PeerError, Reach};
 
 use crate::{
-    attention::Attention,
     clock::Moment,
     link::{Service, Transport},
     raft::{
@@ -34,7 +33,8 @@ use crate::{
         lease::Lease,
         rpc::{self, Answer, Append, Appended, Ask, Envelope},
     },
-    vouched::Vouched,
+    tick_rate::Attention,
+    verified_voters::Vouched,
     wire,
 };
 

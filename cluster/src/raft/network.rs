@@ -18,10 +18,10 @@ use openraft::{
 use umbel_core::ids::NodeId;
 use umbel_storage::log::GroupId;
 
+use super::snapshot_transfer;
 use crate::{
     metrics as names,
     raft::{
-        bulk,
         followers::{Beat, Followers},
         lease::Lease,
         mux::{Credit, Lost, Mux},
@@ -193,7 +193,7 @@ impl RaftNetwork<Types> for Peer {
         let Some(mux) = &self.network.mux else {
             return Err(Unreachable::new(&NoLink(self.to)).into());
         };
-        let sending = bulk::send(
+        let sending = snapshot_transfer::send(
             Arc::clone(mux.transport()),
             self.to,
             self.network.group,

@@ -24,7 +24,6 @@ use umbel_storage::{
 
 pub use crate::raft::group::{ChangeError, Changed, Members};
 use crate::{
-    attention::Attention,
     codec,
     config::Config,
     critical_task::critical_task,
@@ -37,14 +36,15 @@ use crate::{
     queue::Proposal,
     raft::{
         Fatal,
-        bulk::receiver::Receiver,
         group::{Begin, Parts},
         mux::Mux,
+        snapshot_transfer::receiver::Receiver,
     },
     replicas::Hosted,
     rollback_guard::{self, Lives},
     shard::Shard,
     status::ShardStatus,
+    tick_rate::Attention,
     ticker,
 };
 

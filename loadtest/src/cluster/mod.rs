@@ -4,7 +4,7 @@
 
 pub(crate) mod api;
 mod configure;
-mod cross;
+mod cross_node;
 mod devices;
 mod idle;
 mod index;
@@ -30,7 +30,7 @@ pub(crate) enum Verb {
     /// Measure shadow updates that are durable on every replica, compared with a single node.
     Write(write::WriteArgs),
     /// Measure the overhead of a message whose subscriber is on another node.
-    Cross(cross::CrossArgs),
+    Cross(cross_node::CrossArgs),
     /// Kill a node and measure how its devices reconnect to the other nodes.
     Reconnect(reconnect::ReconnectArgs),
     /// Measure a large registry: index memory, list and count queries, and start-up time.
@@ -61,7 +61,7 @@ pub(crate) async fn run(verb: Verb) -> Result<()> {
     match verb {
         Verb::Idle(args) => idle::run(args).await,
         Verb::Write(args) => write::run(args).await,
-        Verb::Cross(args) => cross::run(args).await,
+        Verb::Cross(args) => cross_node::run(args).await,
         Verb::Reconnect(args) => reconnect::run(args).await,
         Verb::Index(args) => index::run(args).await,
         Verb::Configure(args) => configure::run(args).await,

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::{task::yield_now, time::sleep};
 use umbel_testbed::{ClusterNode, Launcher, Process, Usage, http, is_whole, link_address, usage};
 
-use crate::{client::Target, crowd};
+use crate::{client::Target, scheduling};
 
 /// How long a cluster may take to have all its copies.
 const PATIENCE: Duration = Duration::from_mins(3);
@@ -30,7 +30,7 @@ pub(crate) struct Plan<'a> {
     /// Further nodes, which take connections and keep no shards. If there are some, no other takes connections.
     pub(crate) gateways: usize,
     pub(crate) shards: u16,
-    /// Whether a crowd of nodes takes [`crowd::HUGE_PAGES`].
+    /// Whether a crowd of nodes takes [`scheduling::HUGE_PAGES`].
     pub(crate) huge_pages: bool,
 }
 
@@ -55,17 +55,17 @@ impl Plan<'_> {
             "roles = [\"gateway\"]\n"
         };
         let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles + settings))?;
-        if !crowd::is_one(self.gateways) {
+        if !scheduling::is_one(self.gateways) {
             return Ok(launcher);
         }
         let variables = if n < self.nodes {
-            crowd::OWNER
+            scheduling::OWNER
         } else {
-            crowd::GATEWAY
+            scheduling::GATEWAY
         };
         let variables = variables
             .iter()
-            .chain(self.huge_pages.then_some(&crowd::HUGE_PAGES))
+            .chain(self.huge_pages.then_some(&scheduling::HUGE_PAGES))
             .map(|&(name, value)| (name.to_owned(), value.to_owned()));
         Ok(launcher.environment(variables.collect()))
     }
@@ -131,8 +131,8 @@ impl Nodes {
         }
         for gateway in self.nodes.iter_mut().skip(plan.nodes) {
             ensure!(gateway.listens()?, "a gateway has ended");
-            if crowd::is_one(plan.gateways) {
-                crowd::renice(gateway.id(), crowd::GATEWAY_NICE)?;
+            if scheduling::is_one(plan.gateways) {
+                scheduling::renice(gateway.id(), scheduling::GATEWAY_NICE)?;
             }
             yield_now().await;
         }
@@ -323,7 +323,7 @@ impl Nodes {
         }
         let mut node = self.nodes.remove(n);
         // Closing its sockets is its own work: in a crowd it would take ten seconds to die.
-        crowd::renice(node.id(), 0)?;
+        scheduling::renice(node.id(), 0)?;
         node.kill()
     }
 

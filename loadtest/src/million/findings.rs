@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    course::{CHANGE, GATEWAY, HOLD, OWNER, SILENCE, Seen},
     plan::{ONE_IN, Plan},
+    scenario::{CHANGE, GATEWAY, HOLD, OWNER, SILENCE, Seen},
 };
 use crate::{
     measure::{Count, Latency},

@@ -3,13 +3,13 @@
 //! Three nodes keep the shards; gateways, as many as the limit on open files demands, take the connections. Everything is
 //! seen from outside, each phase ends by itself, and nothing stays behind: processes, files, settings of the kernel.
 
-mod bystanders;
-mod course;
 mod findings;
 mod kernel;
 mod namespace;
+mod other_processes;
 mod plan;
 mod presence;
+mod scenario;
 
 use std::{path::PathBuf, pin::pin, process::ExitCode, time::Duration};
 
@@ -17,10 +17,10 @@ use anyhow::{Result, anyhow};
 use clap::Args;
 
 use self::{
-    course::{Course, Seen},
     kernel::Settings,
     namespace::Namespace,
     plan::Plan,
+    scenario::{Course, Seen},
 };
 use crate::{
     assignment::Server,

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::{
     PHASE_MAX,
-    bystanders::Bystanders,
+    other_processes::Bystanders,
     plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
     presence::Presence,
 };

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    direct::{Directed, Direction, Directions},
+    control::{Directed, Direction, Directions},
     phases::Phases,
     report::{Cost, Report, Second, Stage},
     server::Processes,

@@ -5,12 +5,12 @@
 
 mod args;
 mod chart;
-mod direct;
+pub(crate) mod control;
+mod coordinator;
 mod findings;
 mod html;
 mod outputs;
 mod phases;
-mod play;
 mod report;
 mod server;
 mod terminal;
@@ -23,11 +23,11 @@ use anyhow::Result;
 
 pub(crate) use self::{
     args::{Changes, RunArgs},
-    direct::{Director, direct},
+    control::{Director, direct},
+    coordinator::Play,
     findings::Finding,
     outputs::Outputs,
     phases::Phase,
-    play::Play,
     report::{Report, Second, Stage, name},
     totals::Spread,
 };

@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 
 use super::{
+    coordinator::Lines,
     html,
-    play::Lines,
     report::{Report, Second},
 };
 

@@ -3,9 +3,9 @@
 use super::{
     activity::Activity,
     broadcast::Broadcast,
+    churn::{Reason, Restless},
     desired::Desired,
     heartbeats::Heartbeats,
-    restless::{Reason, Restless},
     shadow::Shadow,
     silence::Silence,
     telemetry::Telemetry,

@@ -15,18 +15,18 @@
 mod activities;
 mod activity;
 mod broadcast;
+mod churn;
 mod clients;
 mod clock;
 mod connect;
+mod connect_window;
 mod desired;
-mod hear;
 mod heartbeats;
 pub(crate) mod http;
 mod names;
-mod pace;
 mod packet;
 mod pending;
-mod restless;
+mod receive;
 mod sequence;
 mod shadow;
 mod silence;
@@ -62,7 +62,7 @@ pub(crate) use self::{
 };
 use crate::{
     assignment::{Assignment, Order},
-    crowd,
+    scheduling,
 };
 
 /// Tells the standard input from clients.
@@ -88,9 +88,9 @@ pub(crate) fn run() -> Result<()> {
     let data = epoll::EventData::new_u64(INPUT);
     epoll::add(&epoll, stdin(), data, epoll::EventFlags::IN)?;
     let resident = resident()?;
-    let is_crowded = crowd::is_one(assignment.workers as usize);
+    let is_crowded = scheduling::is_one(assignment.workers as usize);
     if is_crowded {
-        crowd::renice(std::process::id(), crowd::WORKER_NICE)?;
+        scheduling::renice(std::process::id(), scheduling::WORKER_NICE)?;
     }
     let clients = Clients::new(epoll, assignment)?;
     Worker {
@@ -114,7 +114,7 @@ struct Worker {
     drained_by: Option<Micros>,
     /// Memory before there were clients.
     resident: u64,
-    /// See [`crowd`].
+    /// See [`scheduling`].
     is_crowded: bool,
 }
 
@@ -160,7 +160,7 @@ impl Worker {
             // Those who have just dialled are connected already.
             self.poll(Duration::ZERO)?;
             // However soon something is due: of 20,000 devices one always is.
-            rest(crowd::WORKER);
+            rest(scheduling::WORKER);
             return self.poll(Duration::ZERO);
         }
         let mut until = self.clients.next_turn().min(self.sample_due);

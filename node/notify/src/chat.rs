@@ -127,7 +127,7 @@ impl Chat {
         let request = http::request(&url, &content_type, &[], body)?;
         // An edit is no new message.
         if method.starts_with("send") {
-            crate::pace::wait(&self.url, &self.id).await;
+            crate::rate_limit::wait(&self.url, &self.id).await;
         }
         let answer = http::send(&self.web, request, ANSWER_WITHIN).await?;
         let message = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default();

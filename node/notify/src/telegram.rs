@@ -41,7 +41,7 @@ pub(crate) async fn send(
         "link_preview_options": { "is_disabled": true },
     });
     let path = format!("/bot{token}/sendMessage");
-    crate::pace::wait(&endpoint.url, chat).await;
+    crate::rate_limit::wait(&endpoint.url, chat).await;
     let answer = http::post(endpoint, &path, &[], body.to_string()).await?;
     verdict(answer, token)
 }

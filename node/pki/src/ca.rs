@@ -13,11 +13,11 @@ use thiserror::Error;
 use umbel_core::{certificate::KeyKind, ids::DeviceId, time::Timestamp};
 
 use crate::{
-    bearer::public_key,
+    csr::SigningRequest,
     files::{self, CERTIFICATE_FILE, KEY_FILE, load_certificates},
+    identity::public_key,
     keys,
     new_key::NewKey,
-    request::SigningRequest,
     signer::{Signed, Signer, SignerError, TEN_YEARS},
 };
 

@@ -15,7 +15,7 @@ use x509_parser::{
     error::X509Error, prelude::FromDer, public_key::PublicKey, x509,
 };
 
-use crate::bearer::{public_key, sha256_hex};
+use crate::identity::{public_key, sha256_hex};
 
 /// Smallest RSA key that our listeners take.
 const RSA_BITS_MIN: usize = 2048;

@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PublicKeyData
 use rustls_pki_types::CertificateDer;
 use umbel_core::{certificate::KeyKind, ids::DeviceId};
 
-use crate::{authority::PkiError, bearer::public_key, files, keys, signer::SignerError};
+use crate::{ca::PkiError, files, identity::public_key, keys, signer::SignerError};
 
 /// A key in a file. There is no `Debug` for it, on purpose.
 pub struct DeviceKey {

@@ -14,7 +14,7 @@ use rustls_pki_types::{
 use umbel_core::text;
 use x509_parser::parse_x509_certificate;
 
-use crate::authority::PkiError;
+use crate::ca::PkiError;
 
 /// Name of a certificate file in an authority's folder.
 pub const CERTIFICATE_FILE: &str = "ca.pem";

@@ -6,7 +6,7 @@ use thiserror::Error;
 use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
-use crate::period::{Moment, Period, shown};
+use crate::validity::{Moment, Period, shown};
 
 /// Why a certificate cannot be that of an authority that signs devices.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

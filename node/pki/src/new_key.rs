@@ -3,7 +3,7 @@
 use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};
 use umbel_core::certificate::KeyKind;
 
-use crate::{keys, request::SigningRequest, signer::SignerError};
+use crate::{csr::SigningRequest, keys, signer::SignerError};
 
 /// A key that was just made. There is no `Debug` for it, on purpose.
 pub struct NewKey(KeyPair);

@@ -8,9 +8,9 @@ use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
 use crate::{
-    bearer,
-    period::Period,
+    identity,
     signer::{BACKDATE, Signed, Signer, SignerError, leaf},
+    validity::Period,
 };
 
 impl Signer {
@@ -24,7 +24,7 @@ impl Signer {
         let parsed = X509Certificate::from_der(certificate);
         let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
         let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
-        let name = bearer::subject(certificate);
+        let name = identity::subject(certificate);
         let mut params = leaf(&name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names(&parsed)?;
         let period = Period::of(certificate).map_err(|_foreign| SignerError::Certificate)?;

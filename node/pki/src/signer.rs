@@ -18,12 +18,12 @@ use umbel_core::{certificate::KeyKind, ids::DeviceId, time::Timestamp};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use crate::{
-    bearer::public_key,
+    csr::SigningRequest,
+    identity::public_key,
     keys,
     new_key::NewKey,
-    period::{Period, shown},
-    request::SigningRequest,
     signed_der::with_issuer,
+    validity::{Period, shown},
 };
 
 /// Devices on poor links have poor clocks: a fresh certificate must not look as if from the future.

@@ -9,7 +9,7 @@ use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use crate::{
-    request::SigningRequest,
+    csr::SigningRequest,
     signer::{Signed, Signer, SignerError, authority},
 };
 

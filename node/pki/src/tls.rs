@@ -19,7 +19,7 @@ use rustls::{
 };
 use umbel_core::time::Timestamp;
 
-use crate::{period::CLOCK_SKEW, version1::Version1};
+use crate::{validity::CLOCK_SKEW, version1::Version1};
 
 /// Signatures that a client may prove its key with, cheapest first.
 const SIGNATURES: [SignatureScheme; 9] = [

@@ -13,7 +13,7 @@ use x509_parser::{
     x509::SubjectPublicKeyInfo,
 };
 
-use crate::bearer::BearerError;
+use crate::identity::BearerError;
 
 /// A certificate may begin so much later than now: the clock of who issued it is ahead of ours. Its end is exact.
 pub const CLOCK_SKEW: Duration = Duration::from_mins(5);

@@ -12,8 +12,8 @@ use umbel_core::time::Timestamp;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, x509::X509Version};
 
 use crate::{
-    period::{Moment, Period},
     signed_der::SignedDer,
+    validity::{Moment, Period},
 };
 
 /// A parsed version 1 certificate.

@@ -19,10 +19,10 @@ use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::sleep};
 use umbel_core::sink::{Format, Kafka, Tls};
 
 use crate::{
+    classify::Verdict,
     connection::{Connection, Failure, Item, Outcome},
     f2, format,
     record::{Body, Record},
-    verdict::Verdict,
 };
 
 const ASK_WITHIN: Duration = Duration::from_secs(10);

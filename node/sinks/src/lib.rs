@@ -11,6 +11,7 @@
 //! Deliberately absent: the catalog, the cluster and the clock, which [`Host`] stands for.
 
 mod bridge;
+mod classify;
 mod connection;
 mod delivery;
 mod f2;
@@ -24,7 +25,6 @@ mod record;
 mod sinks;
 mod spool;
 mod stats;
-mod verdict;
 mod webhook;
 
 pub use connection::check;

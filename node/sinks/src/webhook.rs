@@ -19,11 +19,11 @@ use umbel_core::sink::Webhook;
 use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
 
 use crate::{
+    classify::Verdict,
     connection::{Connection, Failure, Item, Outcome},
     format::{CLOUD_EVENTS, cloud_event, test_event},
     host::Host,
     record::Id,
-    verdict::Verdict,
 };
 
 /// Requests at once. Those of one device take their turns.

@@ -16,7 +16,7 @@ use super::{
     entry::{Entries, Entry},
     files::sizes_of,
 };
-use crate::{guard::guarded, space::is_refusal};
+use crate::{panic_guard::guarded, space::is_refusal};
 
 /// Every write is synced, but in the build that chaos has to find guilty.
 const SYNC: bool = !cfg!(feature = "plant-ack-early");

@@ -16,7 +16,7 @@ use std::{
 use raft_engine::env::{FileSystem, Permission, WriteExt};
 
 use crate::{
-    private::FILE_MODE,
+    permissions::FILE_MODE,
     space::{Space, is_refusal},
 };
 

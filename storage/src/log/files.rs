@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::rewritten::filled;
-use crate::private;
+use crate::permissions;
 
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 /// Version and alignment follow the magic, eight bytes each.
@@ -91,7 +91,7 @@ impl Closed {
             .map(|(name, bytes)| format!("{bytes} {name}"))
             .collect();
         let temporary = dir.join("repairing.tmp");
-        let mut file = private::create(&temporary)?;
+        let mut file = permissions::create(&temporary)?;
         file.write_all(lines.join("\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &note)?;

@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-use crate::private::FILE_MODE;
+use crate::permissions::FILE_MODE;
 
 const BYTES: usize = 12;
 

@@ -24,7 +24,7 @@ use super::{
     writer::{KEY_CUT, KEY_FLUSH, NO_CUT, key_of},
 };
 use crate::{
-    private,
+    permissions,
     space::{Space, is_refusal},
 };
 
@@ -120,8 +120,8 @@ fn recover_on<F: FileSystem + 'static>(
         detail,
     };
     let engine_dir = dir.join("engine");
-    private::dir(&engine_dir)
-        .and_then(|()| private::dir(dir))
+    permissions::dir(&engine_dir)
+        .and_then(|()| permissions::dir(dir))
         .map_err(io_error)?;
     let is_loss_accepted = !dir.join("high-water").exists();
     let (high_water, expected) = HighWater::open(&dir.join("high-water")).map_err(io_error)?;
@@ -149,7 +149,7 @@ fn recover_on<F: FileSystem + 'static>(
         guard.finish().map_err(io_error)?;
     }
     // raft-engine makes its lock open to others, and its first file without a sync of the directory
-    private::tighten(&engine_dir).map_err(io_error)?;
+    permissions::tighten(&engine_dir).map_err(io_error)?;
     for path in [&engine_dir, dir] {
         File::open(path)
             .and_then(|dir| dir.sync_all())

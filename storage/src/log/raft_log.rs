@@ -24,8 +24,8 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    guard::guarded,
     metrics::log as names,
+    panic_guard::guarded,
     space::{PROBE_EVERY, Probe, Purpose, Space, probe_of},
 };
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::files::HEADER_BYTES;
-use crate::private;
+use crate::permissions;
 
 const NOTE: &str = "rewritten";
 const BLOCK: usize = 64 << 10;
@@ -88,7 +88,7 @@ impl Rewritten {
             return Ok(());
         };
         let (path, temporary) = (self.home.join(NOTE), self.home.join("rewritten.tmp"));
-        let mut file = private::create(&temporary)?;
+        let mut file = permissions::create(&temporary)?;
         file.write_all(format!("{bytes} {name}\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &path)?;

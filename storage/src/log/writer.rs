@@ -9,7 +9,7 @@ use super::{
     high_water::HighWater,
     queue::{Change, Request, Shared},
 };
-use crate::{crash, guard::guarded, metrics::log as names};
+use crate::{crash, metrics::log as names, panic_guard::guarded};
 
 /// Key of the number of the flush, in the node's region.
 pub(super) const KEY_FLUSH: u8 = b'f';

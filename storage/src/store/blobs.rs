@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::private;
+use crate::permissions;
 
 /// A folder that changes twice within so long may show one time of change.
 const CLOCK_STEP: Duration = Duration::from_millis(50);
@@ -53,7 +53,7 @@ impl LargePages {
             if !synced.names.contains(&name) {
                 let path = self.dir.join(&name);
                 match File::open(&path).and_then(|file| file.sync_all()) {
-                    Ok(()) => private::tighten(&path)?,
+                    Ok(()) => permissions::tighten(&path)?,
                     // replaced by a newer one
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),

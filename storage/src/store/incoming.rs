@@ -14,7 +14,7 @@ use umbel_core::ids::ShardId;
 use super::snapshots::failure;
 use crate::{
     crash,
-    private::FILE_MODE,
+    permissions::FILE_MODE,
     snapshot::{self, Snapshot},
     state::StateError,
 };

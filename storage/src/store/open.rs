@@ -16,8 +16,8 @@ use super::{
     snapshots::{Snapshots, failure},
 };
 use crate::{
-    guard::guarded,
-    private,
+    panic_guard::guarded,
+    permissions,
     space::{Space, is_refusal},
     state::StateError,
 };
@@ -40,7 +40,7 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
         }
         failure(error)
     };
-    private::dir(&options.dir).map_err(told)?;
+    permissions::dir(&options.dir).map_err(told)?;
     let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(told)?;
     let checked = open_rows(options, &space)?;
     Ok(StateStore::new(options, space, checked, snapshots))
@@ -105,7 +105,7 @@ fn try_to_open(
     })
     .map_err(Err)?
     .map_err(Ok)?;
-    private::tighten(dir).map_err(|error| Ok(Fault::Store(error.to_string())))?;
+    permissions::tighten(dir).map_err(|error| Ok(Fault::Store(error.to_string())))?;
     let mut shards = Vec::with_capacity(usize::from(options.shards) + 1);
     for id in (0..options.shards).map(ShardId).chain([ShardId::META]) {
         let shard = Shard::default();

@@ -22,7 +22,7 @@ use std::{
 
 use umbel_core::ids::ShardId;
 
-use super::large::LargePages;
+use super::blobs::LargePages;
 use crate::{
     codec,
     space::{Space, is_refusal},

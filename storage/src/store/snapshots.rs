@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 
 use super::incoming::{self, Incoming};
 use crate::{
-    crash, private,
+    crash, permissions,
     snapshot::{self, Snapshot},
     space::is_refusal,
     state::{Mark, StateError},
@@ -25,7 +25,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
-        private::dir(&dir)?;
+        permissions::dir(&dir)?;
         for file in fs::read_dir(&dir)? {
             let path = file?.path();
             let kind = path.extension().unwrap_or_default();
@@ -65,7 +65,7 @@ impl Snapshots {
         temporary: &Path,
         fill: impl FnOnce(&mut BufWriter<File>) -> Result<(), StateError>,
     ) -> Result<PathBuf, StateError> {
-        let mut out = BufWriter::new(private::create(temporary).map_err(failure)?);
+        let mut out = BufWriter::new(permissions::create(temporary).map_err(failure)?);
         crash::point("snapshot.created");
         fill(&mut out)?;
         out.flush().map_err(failure)?;

@@ -1,9 +1,9 @@
 //! `umbel-edge`, the program and the crate, against a real node.
 
 mod configuration;
-mod doors;
 mod executions;
 mod library;
+mod provisioning;
 mod queue;
 
 use std::{

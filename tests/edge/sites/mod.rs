@@ -3,8 +3,8 @@
 mod certificates;
 mod deletions;
 mod failures;
-mod month;
-mod orders;
+mod long_outage;
+mod remote_operations;
 mod sync;
 
 use std::process::Command;

@@ -1,4 +1,5 @@
-use super::{super::keys::Key, *};
+use super::*;
+use crate::gossip::keys::Key;
 
 const CLUSTER: &str = "one";
 const NOW: Duration = Duration::ZERO;

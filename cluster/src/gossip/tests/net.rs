@@ -15,9 +15,11 @@ use super::super::{
     core::Core,
     identity::Identity,
     keys::{Key, Keys},
-    notice::Noticed,
-    seal::{Rubbish, Seal},
     settings::Settings,
+};
+use crate::gossip::{
+    encryption::{Rubbish, Seal},
+    event::Noticed,
 };
 
 const STEP: Duration = Duration::from_millis(10);

@@ -16,14 +16,11 @@ use tokio::{
 use umbel_core::ids::NodeId;
 use umbel_storage::PeerError;
 
-use super::{
-    super::{
-        BoxFuture, Service,
-        dispatch::{Begun, Outcome, Reply},
-        limits::place,
-    },
-    Life, Shared,
-    net::Way,
+use super::{Life, Shared, net::Way};
+use crate::link::{
+    BoxFuture, Service,
+    dispatch::{Begun, Outcome, Reply},
+    limits::place,
 };
 
 /// What the asker waits for. A sender that is dropped says "unknown".

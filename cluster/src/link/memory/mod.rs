@@ -4,7 +4,7 @@
 //! broken and all of it is lost, in both directions, because no answer comes any more. [`MemoryNet::stop`] is a crash: the
 //! node's handlers are dropped, and its peers see their connections reset. All waiting is tokio's, so it follows paused time.
 
-mod line;
+mod channel;
 mod net;
 #[cfg(test)]
 mod tests;
@@ -27,7 +27,7 @@ use umbel_storage::{
     nodes::{Boot, Peer},
 };
 
-use self::{line::Line, net::Net};
+use self::{channel::Line, net::Net};
 use super::{
     BoxFuture, ELECTION_TIMEOUT, Handler, Limits, Service, Timing, Transport, dispatch::Dispatch,
 };

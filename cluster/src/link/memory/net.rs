@@ -9,7 +9,7 @@ use std::{
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::{Boot, Peer, Reach};
 
-use super::{Life, Shared, line::Line};
+use super::{Life, Shared, channel::Line};
 
 /// From one node to another.
 pub(super) type Way = (NodeId, NodeId);

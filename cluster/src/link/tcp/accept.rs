@@ -19,8 +19,8 @@ use super::{
         metrics::Refusal,
         tls::{self, ALPN_JOIN},
     },
+    handshake::{self, Hello, Lane, Reply, Versions, Welcome},
     handshake_limits::Place,
-    hello::{self, Hello, Lane, Reply, Versions, Welcome},
     serve::Seat,
     shared::{Phase, Shared},
     socket::{self, Socket},
@@ -119,7 +119,7 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
         .await
         .map_err(tls_failed)?;
     let rubbish = |what: String| Turned(Refusal::Rubbish, what);
-    let packet = hello::read(&mut stream)
+    let packet = handshake::read(&mut stream)
         .await
         .map_err(|error| rubbish(error.to_string()))?
         .ok_or_else(|| rubbish("the peer does not use the cluster link protocol".to_owned()))?;
@@ -147,7 +147,7 @@ async fn greet(shared: &Shared, stream: Socket) -> Result<Guest, Turned> {
                 is_removed: turned.0 == Refusal::Removed,
             };
             // Whether it hears why is not our concern.
-            drop(hello::write(&mut stream, &reply.encode()).await);
+            drop(handshake::write(&mut stream, &reply.encode()).await);
             drop(stream.shutdown().await);
             Err(turned)
         },
@@ -217,7 +217,7 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
     if shared.banned.read().contains(&hello.from) {
         return;
     }
-    if hello::write(&mut stream, &welcome).await.is_err() {
+    if handshake::write(&mut stream, &welcome).await.is_err() {
         return;
     }
     shared.heard(hello);

@@ -11,7 +11,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     super::{metrics::Refusal, tls},
-    hello::{self, Hello, Lane, Reply, Welcome},
+    handshake::{self, Hello, Lane, Reply, Welcome},
     peer::Remote,
     shared::Shared,
     socket,
@@ -184,10 +184,10 @@ async fn greet(
             "the peer does not use the cluster link protocol".to_owned(),
         )
     };
-    hello::write(&mut stream, &hello.encode())
+    handshake::write(&mut stream, &hello.encode())
         .await
         .map_err(|error| mistrusted(&error))?;
-    let reply = hello::read(&mut stream).await;
+    let reply = handshake::read(&mut stream).await;
     let reply = reply.map_err(|error| mistrusted(&error))?;
     let reply = reply.and_then(Reply::decode).ok_or_else(rubbish)?;
     match reply {

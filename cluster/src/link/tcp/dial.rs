@@ -25,7 +25,7 @@ use super::{
     conn::{Conn, End, Watch, Wire},
     connect::{Failure, dial},
     frame::Frame,
-    hello::{Lane, Welcome},
+    handshake::{Lane, Welcome},
     outbox::Outbox,
     peer::Remote,
     shared::{Phase, Shared},

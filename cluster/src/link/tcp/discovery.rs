@@ -20,10 +20,10 @@ use umbel_core::{
 use umbel_storage::nodes::{Peer, Reach};
 
 use super::{
-    super::tls,
     connect::{CONNECT, RESOLVE},
     shared::{Phase, Shared},
 };
+use crate::link::tls;
 
 /// Between two rounds while the same peers are missing. One that is down for a day costs a handshake with each unknown seed in
 /// that time, and a seed that is asked for the first time answers within a second.

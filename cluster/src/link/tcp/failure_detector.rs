@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 use umbel_storage::nodes::{Boot, Reach};
 
-use super::{super::Timing, hello::Lane};
+use super::{super::Timing, handshake::Lane};
 
 /// Whether a peer is up, unreachable or gone.
 #[derive(Clone, Copy, Debug)]

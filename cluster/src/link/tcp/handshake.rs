@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-use super::super::Service;
+use crate::link::Service;
 
 /// The versions of the link that this release speaks.
 pub(super) const VERSIONS: Versions = Versions { min: 1, max: 1 };

@@ -1,13 +1,13 @@
 //! The link over TCP and mutual TLS.
 //!
-//! Every node dials every other and sends its requests on its own connections, three for each peer ([`hello::Lane`]): a
+//! Every node dials every other and sends its requests on its own connections, three for each peer ([`handshake::Lane`]): a
 //! large body waits for nothing that is urgent, and the other way round. Answers come back on the connection that asked.
 //! So each direction is judged by the node that uses it.
 //!
-//! * [`hello`]: the first words; [`frame`]: what follows; [`conn`]: reading and writing them.
+//! * [`handshake`]: the first words; [`frame`]: what follows; [`conn`]: reading and writing them.
 //! * [`outbox`]: what waits to be written and who waits for answers; all bounds of the sender.
 //! * [`connect`], [`dial`], [`peer`], [`failure_detector`]: this node's own connections, and what it thinks of a peer;
-//!   [`seek`]: where a peer is that none of its addresses leads to.
+//!   [`discovery`]: where a peer is that none of its addresses leads to.
 //! * [`accept`], [`handshake_limits`], [`serve`]: connections of others, and what they ask.
 
 mod accept;
@@ -15,13 +15,13 @@ mod config;
 mod conn;
 mod connect;
 mod dial;
+mod discovery;
 mod failure_detector;
 mod frame;
+mod handshake;
 mod handshake_limits;
-mod hello;
 mod outbox;
 mod peer;
-mod seek;
 mod serve;
 mod shared;
 mod socket;
@@ -43,7 +43,7 @@ use umbel_storage::{PeerError, nodes::Peer};
 pub use self::config::{LinkError, TcpConfig};
 use self::{
     frame::Frame,
-    hello::{Lane, VERSIONS, Versions},
+    handshake::{Lane, VERSIONS, Versions},
     peer::Remote,
     serve::Served,
     shared::{Phase, Shared},
@@ -85,7 +85,7 @@ impl TcpTransport {
         drop(tokio::spawn(accept::listen(Arc::clone(&shared), listener)));
         drop(tokio::spawn(Arc::clone(&shared).publish()));
         if !seeds.is_empty() {
-            drop(tokio::spawn(seek::seek(Arc::clone(&shared), seeds)));
+            drop(tokio::spawn(discovery::seek(Arc::clone(&shared), seeds)));
         }
         Ok(Arc::new(Self { shared, address }))
     }

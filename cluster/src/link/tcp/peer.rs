@@ -24,7 +24,7 @@ use super::{
     super::Timing,
     conn::{Conn, End},
     failure_detector::FailureDetector,
-    hello::Lane,
+    handshake::Lane,
 };
 
 /// A peer.

@@ -21,7 +21,7 @@ use super::{
     },
     conn::{Conn, End, Watch, Wire},
     frame::Frame,
-    hello::Lane,
+    handshake::Lane,
     outbox::Outbox,
     shared::{Phase, Shared},
     socket::Socket,

@@ -30,8 +30,8 @@ use super::{
         tls::{Credentials, CredentialsError, Sides},
     },
     config::TcpConfig,
+    handshake::{Hello, Lane, Versions},
     handshake_limits::HandshakeLimits,
-    hello::{Hello, Lane, Versions},
     peer::Remote,
     serve::Served,
 };

@@ -11,10 +11,11 @@ use umbel_core::{
 use umbel_storage::{Ledger, Write};
 
 use super::{
-    super::{rows::RowError, words::CatalogRequest},
-    copy, older,
+    super::rows::RowError,
+    replica, revisions,
     rows::{self, Current, Head, Note},
 };
+use crate::meta::messages::CatalogRequest;
 
 /// Bytes of the rows that are written together, about; one change may have more.
 const BYTES_MAX: u64 = 1 << 20;
@@ -135,7 +136,7 @@ impl<'a> Batch<'a> {
             ..
         } = self;
         let (outcome, older) = if let Some(before) = rows::current(*ledger, kind, name)? {
-            let older = older::keep(*ledger, head, (kind, name), before, writes)?;
+            let older = revisions::keep(*ledger, head, (kind, name), before, writes)?;
             (Outcome::Changed(head.revision), older)
         } else {
             head.resources += 1;
@@ -149,7 +150,7 @@ impl<'a> Batch<'a> {
     fn delete(&mut self, (kind, name): (Kind, &Name)) -> Result<Outcome, RowError> {
         let before = rows::current(self.ledger, kind, name)?;
         let older = before.map(|before| before.older).unwrap_or_default();
-        older::forget(self.ledger, &mut self.head, &older, &mut self.writes)?;
+        revisions::forget(self.ledger, &mut self.head, &older, &mut self.writes)?;
         self.head.resources = self.head.resources.saturating_sub(1);
         self.writes.push(rows::delete_current(kind, name));
         if kind == Kind::Token {
@@ -173,7 +174,7 @@ impl<'a> Batch<'a> {
         };
         let revision = self.head.revision;
         self.writes.push(rows::put_note(revision, &note)?);
-        if let Some(old) = revision.checked_sub(copy::NOTES_MAX) {
+        if let Some(old) = revision.checked_sub(replica::NOTES_MAX) {
             self.writes.push(rows::delete_note(old));
         }
         Ok(())

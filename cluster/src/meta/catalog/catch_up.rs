@@ -9,15 +9,14 @@ use tokio::{
 };
 
 use super::{
-    super::{
-        groups::Groups,
-        service::MetaError,
-        turn::Desk,
-        words::{Answer, Ask},
-    },
+    super::{groups::Groups, service::MetaError},
     CatalogStore, check_releases,
-    copy::Copy,
+    replica::Copy,
     rows,
+};
+use crate::meta::{
+    leader_lock::Desk,
+    messages::{Answer, Ask},
 };
 
 /// A newcomer gets its copy within two or three seconds, and an election is not much slower.

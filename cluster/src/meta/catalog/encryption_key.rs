@@ -10,16 +10,13 @@ use tokio::time::timeout;
 use umbel_core::{cluster::Secret, ids::ShardId};
 use umbel_storage::{Ledger, Refusal};
 
-use super::{
-    super::{
-        refound::RefoundError,
-        rows,
-        service::MetaError,
-        view,
-        words::{Answer, Ask},
-    },
-    CatalogError, CatalogStore,
-    keeper::Keeper,
+use super::{CatalogError, CatalogStore, service::Keeper};
+use crate::meta::{
+    messages::{Answer, Ask},
+    recovery::RefoundError,
+    rows,
+    service::MetaError,
+    view,
 };
 
 /// How long a key that was made may take to come here with the log.

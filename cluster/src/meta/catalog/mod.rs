@@ -6,12 +6,12 @@
 
 mod batch;
 mod catch_up;
-mod copy;
-mod keeper;
-mod older;
+mod encryption_key;
+mod replica;
+mod revisions;
 mod rows;
-mod sealing;
-mod uses;
+mod service;
+mod token_usage;
 
 use std::{
     sync::{Arc, Weak},
@@ -33,14 +33,14 @@ use umbel_core::{
 use umbel_storage::{Ledger, Write};
 
 use self::catch_up::Abreast;
-pub(super) use self::keeper::Keeper;
-pub use self::sealing::{restore_sealing_key, sealing_key};
+pub use self::encryption_key::{restore_sealing_key, sealing_key};
+pub(super) use self::service::Keeper;
 use super::{
     groups::Groups,
+    messages::{Answer, Ask, CatalogRequest},
     rows::RowError,
     service::{Clock, Inner, KNOWN_WITHIN, MetaError},
     view,
-    words::{Answer, Ask, CatalogRequest},
 };
 
 /// How long a node without others tries to decide: it leads again after a moment, if its disk was full.
@@ -114,7 +114,7 @@ impl CatalogStore {
 
     /// Older revisions of a resource, newest first; `None` if there is no such resource.
     pub fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, RowError> {
-        older::list(self.keeper.groups(), kind, name)
+        revisions::list(self.keeper.groups(), kind, name)
     }
 
     /// Has a change made, on whichever node leads. Asks again by itself for a few seconds; a change that was made and whose

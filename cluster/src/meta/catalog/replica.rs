@@ -14,10 +14,8 @@ use umbel_core::{
 };
 use umbel_storage::Ledger;
 
-use super::{
-    super::{rows::RowError, words::CatalogRequest},
-    rows::{self, Head, Note},
-};
+use super::rows::{self, Head, Note};
+use crate::meta::{messages::CatalogRequest, rows::RowError};
 
 /// Changes that are noted. Somebody who asks again does so within seconds, and there are about a hundred changes in one.
 pub(super) const NOTES_MAX: u64 = 2_048;

@@ -3,10 +3,8 @@
 use umbel_core::catalog::{Kind, Name, Resource};
 use umbel_storage::{Ledger, Write};
 
-use super::{
-    super::rows::RowError,
-    rows::{self, Current, Head, Older},
-};
+use super::rows::{self, Current, Head, Older};
+use crate::meta::rows::RowError;
 
 /// Older revisions of one resource.
 const OLDER_MAX: usize = 10;

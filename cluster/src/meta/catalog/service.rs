@@ -8,17 +8,17 @@ use umbel_core::{catalog::Name, time::Timestamp};
 use umbel_storage::ReadError;
 
 use super::{
-    super::{
-        groups::Groups,
-        rows::RowError,
-        service::Clock,
-        turn::{Desk, Turn},
-        words::{Answer, Ask, CatalogRequest},
-    },
     batch::{Batch, Verdict},
     catch_up,
-    copy::Copy,
-    rows, uses,
+    replica::Copy,
+    rows, token_usage,
+};
+use crate::meta::{
+    groups::Groups,
+    leader_lock::{Desk, Turn},
+    messages::{Answer, Ask, CatalogRequest},
+    rows::RowError,
+    service::Clock,
 };
 
 /// Changes that are written together; others come next.
@@ -102,7 +102,7 @@ impl Keeper {
             Ok(turn) => turn,
             Err(refused) => return refused,
         };
-        let noted = match uses::noted(self.groups(), uses) {
+        let noted = match token_usage::noted(self.groups(), uses) {
             Ok(writes) if writes.is_empty() => turn.holds(),
             Ok(writes) => turn.propose(writes).await,
             Err(error) => Err(Answer::Failed(error.to_string())),

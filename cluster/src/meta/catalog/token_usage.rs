@@ -6,7 +6,8 @@ use umbel_core::{
 };
 use umbel_storage::{Ledger, Write};
 
-use super::{super::rows::RowError, rows};
+use super::rows;
+use crate::meta::rows::RowError;
 
 /// The rows that note these uses, of tokens that are still there and where nobody noted a later one.
 pub(super) fn noted(

@@ -4,8 +4,8 @@
 //! [`RevocationStore`] is the face. An order goes to the leader of the meta group, which keeps what is new of it; each node obeys
 //! the rows in their order, and tells whoever watches. A node without others leads its meta group itself.
 
-mod keeper;
 mod rows;
+mod service;
 
 use std::{
     sync::{Arc, Weak},
@@ -23,13 +23,13 @@ use umbel_core::{
     cluster::Release,
 };
 
-pub(super) use self::keeper::Keeper;
+pub(super) use self::service::Keeper;
 use super::{
     groups::Groups,
+    messages::{Answer, Ask},
     rows::RowError,
     service::{Clock, Inner, KNOWN_WITHIN, MetaError},
     view,
-    words::{Answer, Ask},
 };
 
 /// Orders that are written together.

@@ -10,15 +10,13 @@ use umbel_core::{
 };
 use umbel_storage::{ReadError, Write};
 
-use super::{
-    super::{
-        groups::Groups,
-        rows::RowError,
-        service::Clock,
-        turn::{Desk, Turn},
-        words::Answer,
-    },
-    rows::{self, Head},
+use super::rows::{self, Head};
+use crate::meta::{
+    groups::Groups,
+    leader_lock::{Desk, Turn},
+    messages::Answer,
+    rows::RowError,
+    service::Clock,
 };
 
 /// Rows read at once; each may have 40 KB.

@@ -18,9 +18,9 @@ use crate::{
     raft::types::{Entry, Payload},
 };
 
-mod failing;
-mod lives;
+mod restarts;
 mod stuck;
+mod sync_failures;
 
 const SHARD: ShardId = ShardId(5);
 const GROUP: GroupId = GroupId(5);

@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use umbel_core::ids::NodeId;
 use umbel_storage::{PeerError, log::GroupId, snapshot::Source, state::Mark};
 
+use super::{rpc::VoteSeen, types::Types};
 use crate::{
     link::{Service, Transport},
-    raft::{rpc::VoteSeen, types::Types},
     wire,
 };
 

@@ -9,7 +9,7 @@ use umbel_core::{
     ids::{NodeId, ShardId},
 };
 
-use crate::meta::world::{World, until};
+use super::fixture::{World, until};
 
 fn name(text: &str) -> Name {
     Name::parse(text).expect(text)

@@ -7,17 +7,17 @@
 )]
 
 mod catalog;
+mod fixture;
 mod revocations;
-mod world;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use fixture::{HOUR, SHARDS, World, ask, until};
 use umbel_core::{
     cluster::{Command, NodeState},
     ids::{NodeId, ShardId},
 };
 use umbel_storage::log::{GroupId, GroupLog as _};
-use world::{HOUR, SHARDS, World, ask, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_join_get_every_shard_and_the_same_map() {
@@ -180,7 +180,7 @@ async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
     let moved = all.into_iter().find(|node| *node != leader).unwrap();
     world.net.cut(leader, moved);
     world.net.cut(moved, leader);
-    let addresses = world::profile(77).addresses;
+    let addresses = fixture::profile(77).addresses;
     world.at(moved).meta.set_addresses(addresses.clone());
     until("the others know where it is", || {
         let others = all.into_iter().filter(|node| *node != moved);

@@ -12,7 +12,8 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::meta::{catalog::three, world::until};
+use super::fixture::until;
+use crate::meta::catalog::three;
 
 fn id(number: u32) -> CertificateId {
     let mut digest = [0; 32];

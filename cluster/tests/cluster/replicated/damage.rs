@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 use umbel_storage::log::{GroupId, GroupLog, Meta};
 
-use crate::replicated::world::{SHARD, World, until};
+use super::fixture::{SHARD, World, until};
 
 fn damage(world: &mut World, id: u64, vote: &'static [u8]) {
     let log = std::sync::Arc::clone(&world.disk(id).log);

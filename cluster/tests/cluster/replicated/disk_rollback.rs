@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use umbel_storage::Ledger;
 
-use crate::replicated::world::{Disk, SHARD, World, node, set, until};
+use super::fixture::{Disk, SHARD, World, node, set, until};
 
 /// A follower is stopped, its disk replaced by `older`, and started while the other follower is away; then only the
 /// owner is taken away: the follower must not make an owner of itself, or of one that knows less.

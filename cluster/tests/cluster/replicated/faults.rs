@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use umbel_core::ids::ShardId;
 use umbel_storage::{Ledger, Refusal, Table, Write};
 
-use crate::replicated::world::{SHARD, World, node, until, within};
+use super::fixture::{SHARD, World, node, until, within};
 
 /// Two election timeouts of the default settings, and what a busy machine adds.
 const TWO_ELECTIONS: Duration = Duration::from_millis(1800 + 300);

@@ -1,4 +1,4 @@
-//! Measurements, run by hand: `cargo test --test cluster figures -- --ignored --nocapture`.
+//! Measurements, run by hand: `cargo test --test cluster measurements -- --ignored --nocapture`.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 use umbel_cluster::link::{Limits, Timing, memory::MemoryNet};
 use umbel_core::ids::ShardId;
 
-use crate::replicated::world::{SHARD, World, node, until};
+use super::fixture::{SHARD, World, node, until};
 
 const KILLS: usize = 60;
 const SHARDS: u16 = 16;

@@ -13,7 +13,7 @@ use umbel_cluster::{ChangeError, Changed, Config};
 use umbel_core::ids::ShardId;
 use umbel_storage::{Ledger, Nodes as _, Reach, Refusal, Table, Write};
 
-use crate::replicated::world::{SHARD, World, node, set, until, within};
+use super::fixture::{SHARD, World, node, set, until, within};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_keeps_everything_and_waits_for_no_lease() {

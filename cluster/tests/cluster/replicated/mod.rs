@@ -8,13 +8,13 @@
 )]
 
 mod damage;
+mod disk_rollback;
 mod faults;
-mod figures;
+mod fixture;
+mod measurements;
 mod members;
 mod nodes;
 mod on_disk;
 mod overload;
-mod regress;
 mod schedule;
 mod serving;
-mod world;

@@ -3,7 +3,7 @@
 use umbel_core::ids::ShardId;
 use umbel_storage::Nodes;
 
-use crate::replicated::world::{SHARD, World, node, until};
+use super::fixture::{SHARD, World, node, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_replica_hears_who_owns_a_shard() {

@@ -15,7 +15,7 @@ use umbel_storage::{
     store::{StateOptions, StateStore},
 };
 
-use crate::replicated::world::{SHARD, node, set, until, within};
+use super::fixture::{SHARD, node, set, until, within};
 
 struct OnDisk {
     shards: Arc<Shards>,

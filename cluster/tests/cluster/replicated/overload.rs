@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::replicated::world::{SHARD, World};
+use super::fixture::{SHARD, World};
 
 #[expect(clippy::disallowed_methods, reason = "nobody is to run meanwhile")]
 async fn stand_still(span: Duration) {

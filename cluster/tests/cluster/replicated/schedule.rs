@@ -23,7 +23,7 @@ use umbel_cluster::{Config, Shards};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{Ledger, Refusal, Table, Write};
 
-use crate::replicated::world::{World, node, set, within};
+use super::fixture::{World, node, set, within};
 
 const NODES: u64 = 3;
 const SHARDS: u16 = 2;

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use umbel_cluster::Config;
 use umbel_storage::{Ledger, Table, Write};
 
-use crate::replicated::world::{SHARD, World, node, set, until};
+use super::fixture::{SHARD, World, node, set, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn g1_an_acknowledged_write_is_on_every_replica() {

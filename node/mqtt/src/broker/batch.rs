@@ -9,7 +9,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{Delivered, Mailbox},
-    patience::Patience,
+    retry::Patience,
     rows,
     ticket::{Outcome, Pending, start},
 };

@@ -16,8 +16,8 @@ use umbel_core::{
 
 use super::{
     connections::Connections,
-    patience::Patience,
     reject,
+    retry::Patience,
     ticket::{Outcome, Pending, start},
 };
 use crate::reason::ReasonCode;

@@ -14,8 +14,8 @@ use umbel_storage::PeerError;
 use super::{
     Broker,
     common::Common,
-    patience::Patience,
     peers::{Tell, routes as words},
+    retry::Patience,
 };
 
 impl Outbox for Broker {

@@ -6,7 +6,7 @@
 
 mod connect;
 mod decode;
-mod encode;
+pub(crate) mod encode;
 mod encode_rare;
 mod malformed;
 mod property;

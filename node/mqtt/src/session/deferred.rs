@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::message::Qos;
 
-use super::{Session, again::TRIED_FOR};
+use super::{Session, retry::TRIED_FOR};
 use crate::{
     broker::CatalogLease,
     close::{Close, CloseCause},

@@ -8,13 +8,13 @@
 //! Deliberately absent: bytes, sockets, timers and keep-alive. The driver has those.
 
 mod acknowledge;
-mod again;
 mod alias;
+mod congestion;
+mod deferred;
 mod deliver;
-mod held;
-mod pace;
 mod publish;
 mod reply;
+mod retry;
 mod subscribe;
 
 use std::{
@@ -34,7 +34,7 @@ use umbel_core::{
     topic::TopicError,
 };
 
-use self::{again::Trouble, alias::Aliases, held::Held, pace::Pace, reply::Reply};
+use self::{alias::Aliases, congestion::Pace, deferred::Held, reply::Reply, retry::Trouble};
 use crate::{
     broker::{
         Connections, End, Eviction, Mailbox, Pulse, Rejection, State,

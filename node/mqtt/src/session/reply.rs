@@ -13,7 +13,7 @@ use std::{
 use tokio::time::Instant;
 use umbel_core::topic::Filter;
 
-use super::{Session, again::Retry, say};
+use super::{Session, retry::Retry, say};
 use crate::{
     broker::{Outcome, Pending, Verdicts},
     close::{Close, CloseCause},
@@ -28,7 +28,7 @@ pub(super) struct Reply {
     pub(super) what: What,
     pub(super) after: Pending,
     pub(super) retry: Retry,
-    /// Since when it has a place in the [window of shadow requests](super::pace).
+    /// Since when it has a place in the [window of shadow requests](super::congestion).
     paced: Option<Instant>,
 }
 

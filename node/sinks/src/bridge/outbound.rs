@@ -22,10 +22,10 @@ use umbel_core::{
 
 use super::{REQUESTS_MAX, VIA, explain, options};
 use crate::{
+    classify::Verdict,
     connection::{Connection, Failure, Item, Outcome},
     host::Host,
     record::{Body, Record},
-    verdict::Verdict,
 };
 
 /// Messages in flight, unless the broker allows fewer.

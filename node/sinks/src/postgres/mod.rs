@@ -20,11 +20,11 @@ use umbel_core::sink::Postgres;
 
 use self::{names::Names, partitions::Partitions, schema::Tables};
 use crate::{
+    classify::Verdict,
     connection::{Connection, Failure, Item, Outcome},
     f2,
     queue::Queue,
     record::Body,
-    verdict::Verdict,
 };
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);

@@ -7,12 +7,10 @@ use umbel_storage::{
     nodes::{Peer, Reach},
 };
 
-use super::{
-    super::super::{
-        Service, Transport,
-        suite::{A, B, Diary, Writes, pair, reach, sees},
-    },
-    *,
+use super::*;
+use crate::link::{
+    Service, Transport,
+    suite::{A, B, Diary, Writes, pair, reach, sees},
 };
 
 #[tokio::test]

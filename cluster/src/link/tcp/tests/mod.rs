@@ -1,10 +1,10 @@
 //! What only TCP can get wrong: certificates, first words, rubbish. And TCP as a world of the common suite.
 
-mod authority;
-mod doors;
+mod ca;
 mod lanes;
-mod lives;
+mod lifecycle;
 mod proxy;
+mod rejections;
 
 use std::{
     collections::BTreeMap,
@@ -16,11 +16,11 @@ use std::{
 use umbel_core::{cluster::Release, ids::NodeId};
 use umbel_storage::nodes::Boot;
 
-use self::{authority::Authority, proxy::Net};
+use self::{ca::Authority, proxy::Net};
 use super::{
     super::{Limits, Timing, suite::World},
     Phase, TcpConfig, TcpTransport,
-    hello::{VERSIONS, Versions},
+    handshake::{VERSIONS, Versions},
 };
 
 pub(super) const CLUSTER: &str = "house";

@@ -9,17 +9,13 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use umbel_storage::nodes::Reach;
 
-use super::{
-    super::{
-        super::{
-            Service, Transport, join,
-            metrics::Refusal,
-            suite::{A, B, Diary, Writes, reach},
-            tls::{self, Credentials, Sides},
-        },
-        hello::{self, Hello, Lane, Reply},
-    },
-    *,
+use super::*;
+use crate::link::{
+    Service, Transport, join,
+    metrics::Refusal,
+    suite::{A, B, Diary, Writes, reach},
+    tcp::handshake::{self, Hello, Lane, Reply},
+    tls::{self, Credentials, Sides},
 };
 
 const C: NodeId = NodeId(3);
@@ -65,8 +61,8 @@ async fn connect(
 }
 
 async fn reply(stream: &mut TlsStream<TcpStream>, hello: &Hello) -> Reply {
-    hello::write(stream, &hello.encode()).await.unwrap();
-    let packet = timeout(PATIENCE, hello::read(stream)).await.unwrap();
+    handshake::write(stream, &hello.encode()).await.unwrap();
+    let packet = timeout(PATIENCE, handshake::read(stream)).await.unwrap();
     Reply::decode(packet.unwrap().unwrap()).unwrap()
 }
 
@@ -278,7 +274,7 @@ async fn rubbish_on_the_port_does_nothing_and_is_counted() {
     unknown_lane[lane] = 99;
     for rubbish in [vec![0; 64], hello().encode()[..20].to_vec(), unknown_lane] {
         let mut stream = connect(&a, &authority.node(CLUSTER, C), C).await;
-        hello::write(&mut stream, &rubbish).await.unwrap();
+        handshake::write(&mut stream, &rubbish).await.unwrap();
         drop(stream.shutdown().await);
         let mut rest = Vec::new();
         drop(

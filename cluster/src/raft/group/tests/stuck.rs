@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     codec,
     raft::{
-        group::answer::APPENDS_MAX,
+        group::rpc_handler::APPENDS_MAX,
         rpc::{Answer, Append, Ask},
     },
     shard::Shard,

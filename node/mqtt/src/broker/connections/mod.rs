@@ -9,9 +9,9 @@ mod admission;
 mod connect;
 mod direct;
 mod evict;
-mod follow;
 mod hand_over;
 mod subscribe;
+mod topology;
 mod window;
 
 use std::{

@@ -11,7 +11,7 @@ use umbel_core::{
 use super::{Connections, window::Verdicts};
 use crate::broker::{
     mailbox::Mailbox,
-    patience::Patience,
+    retry::Patience,
     sessions::Asked,
     ticket::{Outcome, Pending, start},
 };

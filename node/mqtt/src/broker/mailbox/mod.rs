@@ -9,11 +9,11 @@
 //! The session tables' locks come before a mailbox's, a home's before a window's, a mailbox's before the router's and
 //! the retained index's. Nobody takes a mailbox lock while holding the router's: a publish collects its receivers first.
 
+mod capacity;
 mod delivered;
-mod left;
-mod room;
+mod reauthorize;
+mod remainder;
 mod state;
-mod summons;
 mod table;
 
 use std::{
@@ -41,7 +41,7 @@ use umbel_storage::Refusal;
 
 pub(crate) use self::{
     delivered::Delivered,
-    left::{Ended, Left},
+    remainder::{Ended, Left},
     table::{Locked, Mailboxes},
 };
 use crate::peer::ListenerId;

@@ -12,8 +12,8 @@
 
 mod acknowledge;
 mod expire;
-mod left;
-mod numbers;
+mod remainder;
+mod sequence;
 mod window;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -21,8 +21,8 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 use umbel_core::{message::Qos, time::Timestamp};
 
-pub(crate) use self::left::{Leavings, RowsLeft};
-use self::numbers::follow;
+pub(crate) use self::remainder::{Leavings, RowsLeft};
+use self::sequence::follow;
 use super::delivery::{Bounds, Delivery, IDENTIFIERS, Lender, cost, packet_id};
 
 /// What became of a message that was offered.

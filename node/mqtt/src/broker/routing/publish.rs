@@ -17,7 +17,7 @@ use super::{
 use crate::broker::{
     batch::Batch,
     delivery::Delivery,
-    patience::Patience,
+    retry::Patience,
     ticket::{Outcome, Pending, start},
 };
 

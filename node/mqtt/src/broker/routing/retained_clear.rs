@@ -11,8 +11,8 @@ use umbel_core::{
 
 use super::{RetainedUnavailable, Routing};
 use crate::broker::{
-    patience::Patience,
     peers::{self, routes},
+    retry::Patience,
     ticket::Outcome,
 };
 

@@ -11,7 +11,7 @@ use umbel_core::{
 };
 
 use super::{Routing, router::Scope};
-use crate::broker::patience::Patience;
+use crate::broker::retry::Patience;
 
 const ROOT: &str = "$SYS";
 

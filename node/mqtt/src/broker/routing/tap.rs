@@ -10,7 +10,7 @@ use umbel_core::{
 
 use super::Routing;
 use crate::broker::{
-    patience::Patience,
+    retry::Patience,
     ticket::{Outcome, Pending, start},
 };
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use umbel_core::ids::{ShardId, Term};
 use umbel_storage::{Receipt, Refusal, Table, Write};
 
-use super::{Sessions, leavings::Leftover};
+use super::{Sessions, redistribute::Leftover};
 use crate::broker::{
     batch::Row,
     mailbox::Mailbox,

@@ -4,15 +4,15 @@
 //! them again after a restart or a change of owner. [`Routing`] stands below and brings messages by the [`Queues`] that are
 //! lent to it here; connections stand above, and are reached only as the windows that they attach.
 
-mod away;
 mod backfill;
-mod clearing;
+mod cleanup;
 mod durable;
 mod end;
 mod home;
-mod leavings;
 mod obsolete;
+mod offline_members;
 mod recover;
+mod redistribute;
 mod subscriptions;
 mod sweep;
 mod wills;
@@ -34,7 +34,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{Delivered, Mailbox, Mailboxes},
-    patience::Patience,
+    retry::Patience,
     routing::Routing,
 };
 
@@ -45,9 +45,9 @@ pub(crate) struct Sessions {
     /// The lasting parts of sessions whose clients' shards this node owns.
     pub(super) homes: home::Homes,
     deletions: durable::Deletions,
-    clearing: clearing::Clearing,
-    away: away::Away,
-    pub(super) leftovers: leavings::Leftovers,
+    clearing: cleanup::Clearing,
+    away: offline_members::Away,
+    pub(super) leftovers: redistribute::Leftovers,
     wills: wills::Wills,
     /// For callers that only have a reference.
     this: Weak<Self>,
@@ -65,9 +65,9 @@ impl Sessions {
             homes: home::Homes::new(common.ledger.shards()),
             common,
             deletions: durable::Deletions::default(),
-            clearing: clearing::Clearing::default(),
-            away: away::Away::default(),
-            leftovers: leavings::Leftovers::default(),
+            clearing: cleanup::Clearing::default(),
+            away: offline_members::Away::default(),
+            leftovers: redistribute::Leftovers::default(),
             wills: wills::Wills::default(),
             this: Weak::clone(this),
         })

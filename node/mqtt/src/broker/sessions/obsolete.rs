@@ -11,7 +11,7 @@ use crate::broker::{
     mailbox::Mailbox,
     metrics::{self, Drop},
     outbound::Row,
-    patience::Patience,
+    retry::Patience,
 };
 
 /// Rows read at a time.

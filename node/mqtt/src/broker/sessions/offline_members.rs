@@ -18,7 +18,7 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::{Sessions, leavings::Leftover};
+use super::{Sessions, redistribute::Leftover};
 use crate::broker::{
     delivery::{Delivery, cost},
     mailbox::Mailbox,

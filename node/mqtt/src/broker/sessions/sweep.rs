@@ -10,7 +10,7 @@ use std::{
 
 use umbel_core::{ids::ShardId, share::Standing, time::Timestamp};
 
-use super::{Sessions, away};
+use super::{Sessions, offline_members};
 use crate::broker::{
     delivery::cost,
     mailbox::Mailbox,
@@ -61,7 +61,7 @@ impl Sessions {
             if is_due(home, now) {
                 due.push(Arc::clone(home));
             }
-            if away.len() < away::LOOKED_AT_MAX && has_messages_of_groups(home) {
+            if away.len() < offline_members::LOOKED_AT_MAX && has_messages_of_groups(home) {
                 away.push(Arc::clone(home));
             }
         });

@@ -2,7 +2,7 @@
 
 use umbel_core::{ids::ClientId, message::Qos, policy::Policy};
 
-use super::world::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Said, V3, V5, World, hello, messages};
 use crate::{close::CloseCause, packet::Packet, reason::ReasonCode};
 
 fn policy(statements: &str) -> Policy {

@@ -5,9 +5,9 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reach;
 
 use super::{
+    fixture::{V5, hello, messages},
     homes::{durable, publish, subscribe, take},
     net::{Net, SHARDS, a_while, eventually, message, payloads_of},
-    world::{V5, hello, messages},
 };
 use crate::broker::PublishRefused;
 
@@ -447,7 +447,7 @@ async fn a_publish_is_acknowledged_when_a_moving_home_has_it() {
 #[ignore = "prints a figure"]
 #[expect(clippy::print_stdout, reason = "that is its purpose")]
 async fn what_a_cluster_adds_to_a_publish_that_stays_here() {
-    let world = super::world::World::new();
+    let world = super::fixture::World::new();
     let net = Net::new(3).await;
     for (what, broker) in [("alone", &world.broker), ("one of three", net.broker(1))] {
         for topic in ["a/b/c", "umbel/devices/d/telemetry"] {

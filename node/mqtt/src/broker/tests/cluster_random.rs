@@ -8,9 +8,9 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reach;
 
 use super::{
+    fixture::{Client, Said, V5, ack, hello},
     homes::{durable, subscribe},
     net::{Net, SHARDS, message},
-    world::{Client, Said, V5, ack, hello},
 };
 use crate::{close::Close, packet::Packet};
 

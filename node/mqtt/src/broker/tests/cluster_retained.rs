@@ -4,9 +4,9 @@ use umbel_actors::ports::Outbox;
 use umbel_core::{ids::ShardId, message::Qos};
 
 use super::{
+    fixture::{Said, V5, hello, messages},
     homes::{durable, subscribe},
     net::{Net, SHARDS, eventually, message, payloads_of},
-    world::{Said, V5, hello, messages},
 };
 
 const ALL: [Qos; 3] = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];

@@ -9,9 +9,9 @@ use umbel_core::{
 use umbel_storage::{Ledger, Reach, Refusal, Table};
 
 use super::{
+    fixture::{V5, hello, messages},
     homes::{durable, payloads, subscribe, take},
     net::{Net, SHARDS, a_while, eventually, message, payloads_of},
-    world::{V5, hello, messages},
 };
 
 const ALL: [Qos; 3] = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];

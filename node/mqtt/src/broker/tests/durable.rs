@@ -5,7 +5,7 @@ use std::time::Duration;
 use umbel_core::message::Qos;
 use umbel_storage::Refusal;
 
-use super::world::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Said, V3, V5, World, hello, messages};
 use crate::packet::Packet;
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn an_unacknowledged_message_comes_again_with_the_same_identifier_and_dup(
     reader.puback(first[0].id);
     world.broker.delete_now().await;
     reader.lose().await;
-    let again = |mut got: super::world::Got| {
+    let again = |mut got: super::fixture::Got| {
         got.dup = true;
         got
     };
@@ -236,7 +236,7 @@ async fn identifiers_do_not_meet_however_many_messages_pass() {
     reader.subscribe("a", Qos::AtLeastOnce);
     let mut writer = world.connect(hello("writer", V5)).await;
     let mut seen = std::collections::BTreeSet::new();
-    let mut held: Vec<super::world::Got> = Vec::new();
+    let mut held: Vec<super::fixture::Got> = Vec::new();
     for number in 0..300 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
         held.extend(reader.messages());
@@ -389,7 +389,7 @@ async fn a_message_for_many_sessions_does_not_wait_in_memory_for_the_last_of_the
 }
 
 /// A message of an older client cannot be stored: it hears nothing for a while.
-async fn refused_for_a_moment(world: &World, qos: Qos) -> super::world::Client {
+async fn refused_for_a_moment(world: &World, qos: Qos) -> super::fixture::Client {
     let mut reader = world.connect(hello("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::ExactlyOnce);
     reader.lose().await;

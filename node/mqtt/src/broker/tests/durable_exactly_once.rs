@@ -2,7 +2,7 @@
 
 use umbel_core::message::Qos;
 
-use super::world::{Said, V5, World, hello};
+use super::fixture::{Said, V5, World, hello};
 use crate::packet::Packet;
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use umbel_core::{
 };
 
 use super::{
+    fixture::{Client, V5, World, hello, messages},
     homes::take,
-    world::{Client, V5, World, hello, messages},
 };
 use crate::packet::Packet;
 

@@ -18,7 +18,7 @@ use umbel_storage::{
     nodes::Boot,
 };
 
-use super::world::{Client, Got, Hello, Said, TestClock, V3, V5, connect_to, hello};
+use super::fixture::{Client, Got, Hello, Said, TestClock, V3, V5, connect_to, hello};
 use crate::{
     authenticate::Identity,
     broker::{Broker, Config, peers},

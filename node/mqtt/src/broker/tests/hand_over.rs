@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::ids::ClientId;
 use umbel_storage::memory::MemoryLedger;
 
-use super::world::TestClock;
+use super::fixture::TestClock;
 use crate::broker::{Broker, Config};
 
 fn broker(servers: &[&str]) -> Arc<Broker> {

@@ -3,8 +3,8 @@
 use umbel_core::message::Qos;
 
 use super::{
+    fixture::{Client, Got, Hello, Said, V3, V5, hello},
     net::{Net, a_while, eventually},
-    world::{Client, Got, Hello, Said, V3, V5, hello},
 };
 use crate::{close::CloseCause, packet::Packet, reason::ReasonCode};
 

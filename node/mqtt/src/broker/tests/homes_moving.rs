@@ -4,9 +4,9 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reach;
 
 use super::{
+    fixture::{Got, Said, V5, hello},
     homes::{durable, heard, payloads, publish, subscribe, take},
     net::{Net, SHARDS, a_while, eventually, message},
-    world::{Got, Said, V5, hello},
 };
 use crate::close::CloseCause;
 

@@ -9,9 +9,9 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reach;
 
 use super::{
+    fixture::{Client, Said, ack},
     homes::durable,
     net::{Net, SHARDS, eventually, message},
-    world::{Client, Said, ack},
 };
 use crate::{
     close::{Close, CloseCause},

@@ -10,9 +10,9 @@ use umbel_core::{
 use umbel_storage::{Boot, Reach, Table};
 
 use super::{
+    fixture::{Said, V5, hello},
     homes::{durable, heard, payloads, subscribe, take},
     net::{Net, SHARDS, eventually, message, payloads_of},
-    world::{Said, V5, hello},
 };
 use crate::broker::{
     PublishRefused,

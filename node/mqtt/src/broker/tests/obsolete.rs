@@ -11,8 +11,8 @@ use umbel_core::{
 };
 
 use super::{
+    fixture::{V5, World, hello},
     homes::take,
-    world::{V5, World, hello},
 };
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use bytes::Bytes;
 use umbel_core::message::{Message, Qos};
 
-use super::world::{Client, Said, V3, V5, World, hello, messages};
+use super::fixture::{Client, Said, V3, V5, World, hello, messages};
 use crate::{
     broker::PublishRefused,
     packet::{Packet, Subscription, Unsubscribe},

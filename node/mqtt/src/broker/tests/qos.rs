@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use umbel_core::message::Qos;
 
-use super::world::{Got, Said, V3, V5, World, ack, hello, messages, only};
+use super::fixture::{Got, Said, V3, V5, World, ack, hello, messages, only};
 use crate::{
     packet::{Ack, Packet},
     reason::ReasonCode,

@@ -2,7 +2,7 @@
 
 use umbel_core::{message::Qos, policy::Policy};
 
-use super::world::{Said, V3, V5, World, hello, messages, only};
+use super::fixture::{Said, V3, V5, World, hello, messages, only};
 use crate::{packet::Packet, reason::ReasonCode};
 
 #[tokio::test]

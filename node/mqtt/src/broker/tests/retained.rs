@@ -9,7 +9,7 @@ use umbel_core::{
 };
 use umbel_storage::Refusal;
 
-use super::world::{Said, V3, V5, World, hello, messages};
+use super::fixture::{Said, V3, V5, World, hello, messages};
 use crate::packet::{Packet, RetainHandling};
 
 #[tokio::test]

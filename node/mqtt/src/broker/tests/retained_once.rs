@@ -16,9 +16,9 @@ use umbel_core::{
 };
 
 use super::{
+    fixture::{Client, Got, Hello, Said, V5, World, hello, messages},
     homes::{durable, subscribe},
     net::{Net, a_while, eventually, message},
-    world::{Client, Got, Hello, Said, V5, World, hello, messages},
 };
 
 /// Accepted at about the time that the clocks of the tests say.

@@ -9,7 +9,7 @@ use umbel_core::{
     message::Qos,
 };
 
-use super::world::{Said, V3, V5, World, hello};
+use super::fixture::{Said, V3, V5, World, hello};
 use crate::{
     broker::{Broker, Kick},
     close::{Close, CloseCause},
@@ -41,7 +41,7 @@ async fn a_newer_connection_takes_over_and_the_older_is_told() {
     // the older one may still say things; they change nothing
     assert!(
         older
-            .try_send(Packet::PubAck(super::world::ack(again.id)))
+            .try_send(Packet::PubAck(super::fixture::ack(again.id)))
             .is_err()
     );
     older.lose().await;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use umbel_actors::ports::Outbox;
 use umbel_core::message::Qos;
 
-use super::world::{Said, V3, V5, World, hello};
+use super::fixture::{Said, V3, V5, World, hello};
 
 #[tokio::test]
 async fn each_message_reaches_one_member_and_all_members_get_some() {
@@ -24,7 +24,7 @@ async fn each_message_reaches_one_member_and_all_members_get_some() {
     }
     let shares: Vec<_> = members
         .iter_mut()
-        .map(super::world::Client::payloads)
+        .map(super::fixture::Client::payloads)
         .collect();
     assert!(shares.iter().all(|share| share.len() > 5), "{shares:?}");
     let all: BTreeSet<_> = shares.iter().flatten().collect();
@@ -96,7 +96,7 @@ enum End {
     TakenOver,
 }
 
-async fn end(world: &World, member: super::world::Client, how: End) {
+async fn end(world: &World, member: super::fixture::Client, how: End) {
     match how {
         End::Lost => member.lose().await,
         End::Disconnected => member.disconnect().await,
@@ -120,7 +120,7 @@ async fn end(world: &World, member: super::world::Client, how: End) {
 }
 
 /// Takes so many messages and acknowledges them.
-async fn works_off(member: &mut super::world::Client, count: usize) -> BTreeSet<String> {
+async fn works_off(member: &mut super::fixture::Client, count: usize) -> BTreeSet<String> {
     let got = super::homes::take(member, count).await;
     got.into_iter().map(|got| got.payload).collect()
 }

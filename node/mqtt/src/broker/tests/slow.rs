@@ -2,7 +2,7 @@
 
 use umbel_core::message::Qos;
 
-use super::world::{V3, V5, World, hello, messages};
+use super::fixture::{V3, V5, World, hello, messages};
 
 #[tokio::test]
 async fn a_client_that_does_not_read_costs_no_more_than_its_bounds() {

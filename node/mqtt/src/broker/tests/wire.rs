@@ -31,7 +31,7 @@ use umbel_storage::{
     memory::{MemoryLedger, OneNode},
 };
 
-use super::world::TestClock;
+use super::fixture::TestClock;
 use crate::{
     admission::BrokerAdmission,
     authenticate::{AuthError, Authenticator, Credentials, Identity},

@@ -1,8 +1,8 @@
 //! The codec from outside: a table of everything it refuses, and laws that hold for everything else.
 
-mod foreign;
-mod laws;
-mod million;
+mod interop;
+mod mutations;
+mod properties;
 mod strict;
 
 /// A packet of a first byte and a body.

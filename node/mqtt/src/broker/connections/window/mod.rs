@@ -4,9 +4,9 @@
 //! last. While the way to the home is lost, or the home moves, the connection goes on: what the client publishes is
 //! routed, what it acknowledges is told the next home, and what it asks for waits a little.
 
-mod ask;
 mod attach;
 mod push;
+mod request;
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use umbel_core::ids::{NodeId, Term};
 
-pub(crate) use self::{ask::Verdicts, attach::NoHome};
+pub(crate) use self::{attach::NoHome, request::Verdicts};
 use crate::broker::{mailbox::Mailbox, peers::home::Acked};
 
 /// Windows that attach at once: more are a storm for the homes that just took over.

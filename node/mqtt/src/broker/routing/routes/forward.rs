@@ -16,11 +16,11 @@ use super::{
 };
 use crate::broker::{
     metrics::{self, Drop, Forwarded},
-    patience::Patience,
     peers::{
         Ask, Tell,
         routes::{self as words, Dest, Own},
     },
+    retry::Patience,
     routing::{
         Routing,
         router::{Choice, Receiver, Scope, Shards},

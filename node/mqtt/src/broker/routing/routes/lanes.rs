@@ -13,8 +13,8 @@ use umbel_storage::Boot;
 use super::forward::Part;
 use crate::broker::{
     delivery::cost,
-    patience::Patience,
     peers::routes::{Deliver, MessageId},
+    retry::Patience,
     ticket::{Outcome, Pending, Settler, Ticket},
 };
 

@@ -2,7 +2,7 @@
 //!
 //! Each node tells every other which filters its sessions hold ([`local`], [`advertise`]), and keeps what it is told
 //! ([`table`]). A publish goes once to each node that may have somebody for it ([`forward`]); what a shard's owner could
-//! not take is tried again where the shard goes, and what a node out of reach did not get when it is back ([`held_back`]).
+//! not take is tried again where the shard goes, and what a node out of reach did not get when it is back ([`deferred`]).
 //!
 //! # Order
 //! Two messages of one caller reach each receiver in the order of the calls: they take their places in the local queues,
@@ -15,11 +15,11 @@
 //! that changes hands between the commit and the lost answer is the one case in which a message may be queued twice.
 
 mod advertise;
+mod dedup;
+mod deferred;
 mod forward;
-mod held_back;
 mod lanes;
 mod local;
-mod recent;
 mod retain;
 mod serve;
 mod settle;
@@ -66,7 +66,7 @@ pub(crate) struct Routes {
     /// Copied by whoever needs the same answer twice.
     homes: RwLock<Arc<Homes>>,
     lanes: lanes::Lanes,
-    pub(super) recent: recent::Recent,
+    pub(super) recent: dedup::Recent,
     topics: retain::Topics,
     count: AtomicU64,
     /// Everything was known once.
@@ -92,7 +92,7 @@ impl Routes {
             heard: watch::Sender::default(),
             homes: RwLock::default(),
             lanes: lanes::Lanes::default(),
-            recent: recent::Recent::default(),
+            recent: dedup::Recent::default(),
             topics: retain::Topics::default(),
             count: AtomicU64::new(0),
             is_oriented: AtomicBool::new(false),

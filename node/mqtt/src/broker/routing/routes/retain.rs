@@ -25,11 +25,11 @@ use umbel_core::{
 use super::forward::WITHIN;
 use crate::broker::{
     delivery::cost,
-    patience::Patience,
     peers::{
         Ask, Reply,
         routes::{self as words, PageAsk, RetainedPage},
     },
+    retry::Patience,
     routing::{Routing, publish::is_said_once},
     ticket::{Outcome, Pending, Settler, Ticket, start},
 };

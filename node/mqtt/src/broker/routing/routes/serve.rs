@@ -9,10 +9,10 @@ use umbel_core::{
     topic::device_scope,
 };
 
-use super::{Homes, recent::Name};
+use super::{Homes, dedup::Name};
 use crate::broker::{
-    patience::Patience,
     peers::routes::{Deliver, Delivered, Dest, Own, Reply},
+    retry::Patience,
     routing::{
         Routing,
         router::{Choice, Scope, Shards},

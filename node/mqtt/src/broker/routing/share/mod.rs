@@ -1,8 +1,8 @@
 //! Shared subscriptions: one member in the whole cluster gets each message. [`umbel_core::share`] has the rule and decides
 //! who is asked next; this asks.
 
-mod answer;
-mod lent;
+mod receive;
+mod remote_inflight;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use umbel_core::{
 };
 use umbel_storage::PeerError;
 
-pub(crate) use self::lent::Lent;
+pub(crate) use self::remote_inflight::Lent;
 use super::{
     Routing,
     router::Receiver,
@@ -25,11 +25,11 @@ use crate::broker::{
     delivery::Delivery,
     mailbox::{Delivered, Mailbox},
     metrics::{self, Drop},
-    patience::Patience,
     peers::{
         Ask, Reply, Tell,
         routes::{self as words, Dest, Picked},
     },
+    retry::Patience,
     ticket::{Outcome, Pending, start},
 };
 

@@ -14,8 +14,8 @@ use umbel_core::{
 use super::Given;
 use crate::broker::{
     mailbox::Mailbox,
-    patience::Patience,
     peers::routes::{Delivered, Dest, Pick, Picked, Reply},
+    retry::Patience,
     routing::{Routing, routes::Letter},
     ticket::Outcome,
 };

@@ -16,7 +16,7 @@
 //! theirs.
 
 mod latest;
-mod owed;
+mod pending;
 
 use std::{
     sync::{Arc, Weak},
@@ -26,14 +26,14 @@ use std::{
 use tokio::time;
 use umbel_core::{ids::SessionEpoch, message::Message, topic::Filter};
 
-pub(crate) use self::owed::Backfill;
-use self::owed::{Leg, Next};
+pub(crate) use self::pending::Backfill;
+use self::pending::{Leg, Next};
 use super::Sessions;
 use crate::broker::{
     delivery::Delivery,
     mailbox::{Delivered, Mailbox, Options},
-    patience::Patience,
     peers::routes::PageAsk,
+    retry::Patience,
     ticket::{Pending, Ticket},
 };
 

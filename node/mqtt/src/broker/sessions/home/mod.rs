@@ -21,9 +21,9 @@
 
 mod attach;
 mod feed;
-mod follow;
+mod ownership;
+mod requests;
 mod shards;
-mod verbs;
 
 use std::sync::{Arc, Weak};
 

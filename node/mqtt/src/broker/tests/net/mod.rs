@@ -26,7 +26,7 @@ use umbel_storage::{
 
 pub(super) use self::links::Links;
 use self::links::{OnLook, Plug};
-use super::world::{Client, Hello, Port, TestClock, TestFleet, connect_to};
+use super::fixture::{Client, Hello, Port, TestClock, TestFleet, connect_to};
 use crate::{
     authenticate::Identity,
     broker::{
@@ -110,7 +110,7 @@ pub(super) struct Net {
     pub(super) clock: Arc<TestClock>,
     pub(super) sites: Vec<Site>,
     pub(super) links: Arc<Links>,
-    records: Arc<Mutex<BTreeMap<ClientId, super::world::Record>>>,
+    records: Arc<Mutex<BTreeMap<ClientId, super::fixture::Record>>>,
     config: Config,
 }
 

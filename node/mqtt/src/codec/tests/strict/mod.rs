@@ -1,6 +1,6 @@
 //! Every row of the strictness table, for the versions it concerns.
 
-mod answers;
+mod acknowledgements;
 mod connecting;
 mod publishing;
 mod subscribing;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use umbel_core::{message::Qos, time::Timestamp, topic::Limits};
 
-use super::{super::latest::TOPICS_MAX, *};
-use crate::broker::ticket::Outcome;
+use super::*;
+use crate::broker::{sessions::backfill::latest::TOPICS_MAX, ticket::Outcome};
 
 const SHARDS: u16 = 4;
 
