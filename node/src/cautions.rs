@@ -10,6 +10,7 @@ use rustls::pki_types::CertificateDer;
 use umbel_cluster::meta::ClusterIdentity;
 use umbel_core::time::Timestamp;
 use umbel_pki::{Moment, Period, load_certificates, public_key, shown, subject};
+use umbel_services::metrics::label;
 
 use crate::{
     config::{self, Config, Identity, ListenerKind},
@@ -95,8 +96,7 @@ pub(crate) fn not_renewed(place: &str, why: Option<String>) {
 /// its end becomes no number, which no alert compares with anything.
 fn show(certificates: &[Watched]) {
     let set = |role: &'static str, subject: &str, end: f64| {
-        gauge!(EXPIRY, "certificate" => role, "subject" => crate::telemetry::label(subject))
-            .set(end);
+        gauge!(EXPIRY, "certificate" => role, "subject" => label(subject)).set(end);
     };
     let used = certificates
         .iter()

@@ -14,8 +14,9 @@ use rustls::pki_types::CertificateDer;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_pki::{Period, PkiError, certificate_id, load_certificates, shown, write_certificate};
+use umbel_services::certificates::Signers;
 
-use crate::{authorities::Signers, cautions, compose::TlsListeners, config::Config};
+use crate::{cautions, compose::TlsListeners, config::Config};
 
 /// Folder below the data folder.
 const FOLDER: &str = "certificates";

@@ -69,11 +69,6 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// A user's text as a label value. The exporter takes two backslashes for one that is already escaped, and would merge series.
-pub(crate) fn label(text: &str) -> String {
-    text.replace('\\', "\\\\")
-}
-
 /// Installs the recorder of this process and the task that keeps its histograms small.
 pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
     let handle = PrometheusBuilder::new()
@@ -93,6 +88,8 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
 
 #[cfg(test)]
 mod tests {
+    use umbel_services::metrics::label;
+
     use super::*;
 
     #[test]

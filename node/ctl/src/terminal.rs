@@ -2,51 +2,16 @@
 //! more characters than it shows.
 
 use std::{
-    borrow::Cow,
     fmt::{self, Write as _},
     io,
 };
 
 use tracing::field::Field;
 use tracing_subscriber::fmt::format::Writer;
+pub(crate) use umbel_core::text::{is_plain, plain};
 
 /// The escape sequences that tables use.
 const COLORS: [&str; 5] = ["\x1b[0m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m"];
-
-/// Whether a terminal shows a character in its place and does nothing else: no control character, none that turns the
-/// direction of the line, ends it or is not seen. The joiners that scripts of people need stay.
-pub(crate) fn is_plain(character: char) -> bool {
-    !character.is_control()
-        && !matches!(
-            character,
-            '\u{ad}'
-                | '\u{61c}'
-                | '\u{180e}'
-                | '\u{200b}'
-                | '\u{200e}'..='\u{200f}'
-                | '\u{2028}'..='\u{202e}'
-                | '\u{2060}'..='\u{206f}'
-                | '\u{feff}'
-                | '\u{fff9}'..='\u{fffb}'
-                | '\u{e0000}'..='\u{e007f}'
-        )
-}
-
-/// A text with escapes, such as `\\u{202e}`, for what does more than be seen.
-pub fn plain(text: &str) -> Cow<'_, str> {
-    if text.chars().all(is_plain) {
-        return Cow::Borrowed(text);
-    }
-    let mut out = String::with_capacity(text.len() + 16);
-    for character in text.chars() {
-        if is_plain(character) {
-            out.push(character);
-        } else {
-            out.extend(character.escape_default());
-        }
-    }
-    Cow::Owned(out)
-}
 
 /// The same of several lines.
 pub fn plain_lines(text: &str) -> String {
@@ -146,6 +111,8 @@ impl io::Write for JsonLines {
 
 #[cfg(test)]
 mod tests {
+    use std::borrow::Cow;
+
     use super::*;
 
     const STRANGE: &str = "pump\u{202e}1\x1b[2J\u{9b}1m\r\u{2028}\u{e0041}";

@@ -13,8 +13,7 @@ use ring::{
 };
 use tokio::time::timeout;
 use umbel_core::access::Rights;
-
-use crate::port::Backend;
+use umbel_services::Services;
 
 /// First byte of a plain cursor.
 const PLAIN: u8 = 1;
@@ -40,17 +39,16 @@ tokio::task_local! {
 
 /// Runs a request handler, with encrypted cursors if the caller has a device scope.
 pub(crate) async fn protected<T>(
-    backend: &dyn Backend,
+    services: &Services,
     rights: &Rights,
     handler: impl Future<Output = T>,
 ) -> T {
     if !rights.is_scoped() {
         return handler.await;
     }
-    let shared = match backend.enrolment() {
-        Some(enrolment) => timeout(KEY_TIMEOUT, enrolment.cursor_key()).await.ok(),
-        None => None,
-    };
+    let shared = timeout(KEY_TIMEOUT, services.issuer.cursor_key())
+        .await
+        .ok();
     let key = shared.flatten().unwrap_or(*PROCESS_KEY);
     KEY.scope(key, handler).await
 }

@@ -1,7 +1,7 @@
 //! The certificate service of F2 controllers: `POST /issue` and `GET /health`, in the words of the service that it replaces.
 //! Nobody has to say who they are.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Extension, Json, Router,
@@ -12,12 +12,11 @@ use axum::{
 };
 use bytes::Bytes;
 use serde_json::{Value, json};
-use umbel_core::{controller::Mac, text, time::Timestamp};
+use umbel_core::{controller::Mac, text};
+use umbel_services::provisioning::{F2Issuer, enrolment::Declined};
 
 use crate::{
-    enrolment::Declined,
     limits::Limits,
-    port::BoxFuture,
     server::{Origin, Role, layers},
 };
 
@@ -26,29 +25,8 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 /// Most of them wait for an RSA key, or are told at once that too many do.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// What a controller needs to connect, in PEM. There is no `Debug`, because of the key.
-pub struct Credentials {
-    /// Its certificate.
-    pub certificate: String,
-    /// Its key.
-    pub key: String,
-    /// Whom it is to trust.
-    pub authorities: String,
-    /// When the certificate ends.
-    pub expires_at: Timestamp,
-}
-
-/// Who gives controllers their certificates.
-pub trait Issuer: Send + Sync + 'static {
-    /// What an address has, or else something new.
-    fn issue(&self, mac: Mac, from: Option<IpAddr>)
-    -> BoxFuture<'_, Result<Credentials, Declined>>;
-    /// Notes a request that names no address.
-    fn malformed(&self, why: &str, from: Option<IpAddr>);
-}
-
 /// The service as a router.
-pub fn router(issuer: Arc<dyn Issuer>, limits: &Limits) -> Router {
+pub fn router(issuer: Arc<F2Issuer>, limits: &Limits) -> Router {
     let health = json!({ "status": "ok", "message": "Certificate generation service is running" });
     let router = Router::new()
         .route("/issue", post(issue))
@@ -62,7 +40,7 @@ pub fn router(issuer: Arc<dyn Issuer>, limits: &Limits) -> Router {
 }
 
 async fn issue(
-    State(issuer): State<Arc<dyn Issuer>>,
+    State(issuer): State<Arc<F2Issuer>>,
     origin: Option<Extension<Origin>>,
     headers: HeaderMap,
     body: Bytes,

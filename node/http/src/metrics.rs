@@ -2,6 +2,7 @@
 //! `other`), `status` (a code we can answer), `reason` and `result` (the words here). Never a path, an id or an address.
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
+use umbel_services::audit::AUDIT_ENTRIES;
 
 /// Requests answered, by `listener`, `method` and `status`.
 pub const REQUESTS: &str = "umbel_http_requests_total";
@@ -17,10 +18,6 @@ pub const STREAMS: &str = "umbel_http_event_streams";
 pub const STREAM_LAGS: &str = "umbel_http_event_stream_lags_total";
 /// Handlers that panicked. Each is a bug of ours.
 pub const PANICS: &str = "umbel_http_panics_total";
-
-/// Entries of the audit log, by `result`: `written`, `late` (after their request was answered), `log` (only in the log of the
-/// server).
-pub const AUDIT_ENTRIES: &str = "umbel_http_audit_entries_total";
 
 /// Reason: more connections than allowed.
 pub const REASON_FULL: &str = "full";
@@ -51,11 +48,6 @@ pub fn describe() {
     describe_counter!(PANICS, "HTTP handlers that panicked");
     // An alert adds it to others, and a sum with something that is not there is nothing.
     metrics::counter!(PANICS).increment(0);
-}
-
-/// Counts what became of entries of the audit log.
-pub(crate) fn count_entries(result: &'static str, count: usize) {
-    metrics::counter!(AUDIT_ENTRIES, "result" => result).increment(count as u64);
 }
 
 /// Counts something that is open for as long as the value lives.

@@ -17,7 +17,7 @@ use tokio::{
 };
 use umbel_core::audit::{Entry, Refusals, Stamp};
 
-use crate::{metrics as names, port::Backend};
+use crate::Services;
 
 /// How long a client waits for the entry of its change. Most failovers take longer, and its change is made.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -28,9 +28,13 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 /// Entries that are written at once.
 const TOGETHER: usize = 64;
 
+/// Entries of the audit log, by `result`: `written`, `late` (after their request was answered), `log` (only in the log of the
+/// server).
+pub const AUDIT_ENTRIES: &str = "umbel_http_audit_entries_total";
+
 /// Entries on their way.
-pub(super) struct Journal {
-    backend: Arc<dyn Backend>,
+pub struct Journal {
+    services: Arc<Services>,
     /// With `count` it names entries: no other run of a server has this number.
     origin: u64,
     count: AtomicU64,
@@ -47,9 +51,9 @@ struct Waiting {
 }
 
 impl Journal {
-    pub(super) fn start(backend: Arc<dyn Backend>, stop: watch::Receiver<bool>) -> Arc<Self> {
+    pub fn start(services: Arc<Services>, stop: watch::Receiver<bool>) -> Arc<Self> {
         let journal = Arc::new(Self {
-            backend,
+            services,
             origin: RandomState::new().hash_one(0),
             count: AtomicU64::new(0),
             waiting: Mutex::default(),
@@ -60,37 +64,37 @@ impl Journal {
         journal
     }
 
-    pub(super) fn backend(&self) -> &dyn Backend {
-        self.backend.as_ref()
+    pub fn services(&self) -> &Services {
+        &self.services
     }
 
     /// The name of an entry that is made now.
-    pub(super) fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> Stamp {
         Stamp {
-            at: self.backend.now(),
+            at: self.services.clock.wall(),
             origin: self.origin,
             number: self.count.fetch_add(1, Ordering::Relaxed),
         }
     }
 
     /// Returns when the entry is durable, or has to wait.
-    pub(super) async fn write(&self, entry: Entry) {
-        if !self.backend.has_audit_log() {
+    pub async fn write(&self, entry: Entry) {
+        if !self.services.fleet.has_audit_log() {
             return told(
                 &entry,
                 "audit entry not stored: the audit log requires release 0.2 on all nodes",
             );
         }
-        let written = timeout(PATIENCE, self.backend.note(vec![entry.clone()]));
+        let written = timeout(PATIENCE, self.services.fleet.note(vec![entry.clone()]));
         match written.await {
-            Ok(Ok(())) => names::count_entries("written", 1),
+            Ok(Ok(())) => count_entries("written", 1),
             // Whether it was written may not be known: twice is once.
             Ok(Err(_)) | Err(_) => self.keep(entry),
         }
     }
 
     /// Sums a refusal with others of the same. Whoever is refused waits for nothing.
-    pub(super) fn refused(self: &Arc<Self>, entry: Entry) {
+    pub fn refused(self: &Arc<Self>, entry: Entry) {
         let first = self.refusals.lock().add(entry);
         if let Some(entry) = first {
             let journal = Arc::clone(self);
@@ -119,7 +123,7 @@ impl Journal {
                 _ = ticks.tick() => false,
                 _stopped = stop.wait_for(|stop| *stop) => true,
             };
-            let now = (!is_over).then(|| self.backend.now());
+            let now = (!is_over).then(|| self.services.clock.wall());
             let sums = self.refusals.lock().take(now);
             for sum in sums {
                 self.keep(sum);
@@ -139,14 +143,14 @@ impl Journal {
                 let waiting = self.waiting.lock();
                 waiting.entries.iter().take(TOGETHER).cloned().collect()
             };
-            if some.is_empty() || self.backend.note(some.clone()).await.is_err() {
+            if some.is_empty() || self.services.fleet.note(some.clone()).await.is_err() {
                 return;
             }
             let mut waiting = self.waiting.lock();
             waiting.entries.drain(..some.len());
             waiting.bytes -= some.iter().map(Entry::weight).sum::<usize>();
             drop(waiting);
-            names::count_entries("late", some.len());
+            count_entries("late", some.len());
         }
     }
 
@@ -166,7 +170,7 @@ impl Journal {
 
 /// Says in the server's log what the audit log does not hold.
 fn told(entry: &Entry, why: &'static str) {
-    names::count_entries("log", 1);
+    count_entries("log", 1);
     let Entry {
         by,
         verb,
@@ -192,4 +196,9 @@ fn told(entry: &Entry, why: &'static str) {
         after = entry.after.as_deref(),
         "{why}"
     );
+}
+
+/// Counts what became of entries of the audit log.
+pub fn count_entries(result: &'static str, count: usize) {
+    metrics::counter!(AUDIT_ENTRIES, "result" => result).increment(count as u64);
 }

@@ -12,19 +12,8 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::config::Config;
-
-/// How configurations reach devices: what they should have and what they report share a document.
-pub(crate) fn terms(config: &Config) -> Terms {
-    Terms {
-        shadow: config.configurations.shadow.clone(),
-        bytes_max: config.shadows.max_document_size / 2,
-        depth_max: config.shadows.max_depth,
-    }
-}
-
 /// Has the devices of this node follow the configurations of the catalog, and their records their shadows, as long as the handle is there.
-pub(crate) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOnDropHandle<()> {
+pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOnDropHandle<()> {
     let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
     let mut heard = catalog.watch();
     AbortOnDropHandle::new(tokio::spawn(async move {
@@ -46,7 +35,7 @@ pub(crate) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOn
 }
 
 /// Whether devices could have what a change brings them, together with all other configurations.
-pub(crate) async fn check(
+pub async fn check(
     catalog: &CatalogStore,
     terms: &Terms,
     change: &Change,

@@ -9,7 +9,7 @@ use umbel_cluster::meta::CatalogStore;
 use umbel_core::catalog::{Catalog, Kind};
 
 /// Has the fleet run the streams and profiles of the catalog: from before this returns, and as long as the handle is there.
-pub(super) fn follow(
+pub fn follow(
     catalog: &Arc<CatalogStore>,
     router: &Arc<FleetRouter>,
     adopted: watch::Sender<u64>,

@@ -11,13 +11,8 @@
 //! go on later than anybody can have seen them (`versions.rs`).
 
 mod command;
-pub(crate) mod format;
-mod passphrase;
 mod restore;
 mod save;
 pub(crate) mod versions;
-pub(crate) mod write;
 
-pub(crate) use passphrase::Wrapped;
-pub(crate) use restore::restore;
-pub(crate) use save::save;
+pub(crate) use self::{restore::restore, save::save};

@@ -12,13 +12,15 @@ use tokio::sync::mpsc;
 use umbel_actors::ports::Clock as _;
 use umbel_cluster::meta::restore_sealing_key;
 use umbel_core::{cluster::Release, ids::ShardId, time::Timestamp};
+use umbel_services::backup::{
+    Wrapped,
+    format::{Frame, Manifest, Reader, ShardEnd},
+    passphrase_in,
+};
 use umbel_storage::{Ledger, Write, snapshot};
 
 use super::{
-    Wrapped,
     command::{Command, commit},
-    format::{Frame, Manifest, Reader, ShardEnd},
-    passphrase::passphrase_in,
     versions,
 };
 use crate::{cli::RestoreArgs, clock::SystemClock, compose, config::Config, datadir};

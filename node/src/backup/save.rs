@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 use umbel_ctl::{commands::client::Client, progress::Progress};
-
-use super::{
+use umbel_services::backup::{
     format::{End, FormatError, Frame, Reader},
-    passphrase::passphrase_in,
+    passphrase_in,
 };
+
 use crate::cli::BackupArgs;
 
 /// Writes the backup and returns what to tell the user.

@@ -3,47 +3,41 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
-use umbel_actors::{
-    FleetRouter,
-    ports::{BoxFuture, Clock},
-};
+use umbel_actors::{FleetRouter, ports::Clock};
 use umbel_cluster::{
     ClockOffsets, Owners,
     control::Kind,
     gossip::Gossip,
     link::{Transport, tcp::TcpTransport},
-    meta::{CatalogStore, Freshness, Meta, MetaConfig, MetaError, RevocationStore, ShardGroups},
+    meta::{CatalogStore, Freshness, Meta, MetaConfig, RevocationStore, ShardGroups},
 };
-use umbel_core::{
-    cluster::{ClusterMap, Command, NodeState, Rejected},
-    ids::{NodeId, ShardId},
-    time::Timestamp,
-};
-use umbel_http::operator::{Denied, Token};
+use umbel_core::time::Timestamp;
 use umbel_mqtt::broker::{self, Broker, peers};
+use umbel_services::{
+    cluster::{
+        self, ClusterService, ControlPlane, Cuts, LocalNode, MetaControlPlane, Standalone,
+        UsageLog,
+        peers::{Brokers, FleetDoor, Fleets, serve_broker},
+    },
+    identity::AccessControl,
+};
 use umbel_storage::{Ledger, memory::OneNode, nodes::Nodes};
 
 use super::{
     disk::{Disk, Me, end},
     drain::{self, Drainer},
+    engine::Engine,
     error::StartError,
     link::{Follower, Link},
     readiness::Readiness,
-    services::Services,
 };
-use crate::{
-    clock::SystemClock,
-    config::Config,
-    identity::AccessControl,
-    operator::{self, Alone, Council, Cuts, Operations},
-    peers::{Brokers, FleetDoor, Fleets, serve_broker},
-};
+use crate::{clock::SystemClock, config::Config};
 
 /// Everything that knows of other nodes.
 pub(super) struct Cluster {
     /// Who is there and who owns what.
     pub(super) nodes: Arc<dyn Nodes>,
-    council: Arc<dyn Council>,
+    control_plane: Arc<dyn ControlPlane>,
     /// What people define.
     pub(super) catalog: Arc<CatalogStore>,
     /// Who is refused although the certificate is valid.
@@ -80,7 +74,7 @@ impl Cluster {
         let revocations = RevocationStore::alone(groups(), wall, fatal())?;
         Ok(Self {
             nodes: Arc::new(OneNode::with_boot(me.node, boot, ledger)),
-            council: Arc::new(Alone::new(me.node, me.shards, now)),
+            control_plane: Arc::new(Standalone::new(me.node, me.shards, now)),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
             freshness: Freshness::alone(),
@@ -140,7 +134,7 @@ impl Cluster {
         };
         Ok(Self {
             nodes,
-            council: Arc::new(OfMeta {
+            control_plane: Arc::new(MetaControlPlane {
                 meta: Arc::clone(&meta),
                 clock: Arc::clone(&clock),
             }),
@@ -174,7 +168,7 @@ impl Cluster {
     pub(super) fn readiness(&self, shards: u16) -> Readiness {
         Readiness {
             nodes: Arc::clone(&self.nodes),
-            council: Arc::clone(&self.council),
+            control_plane: Arc::clone(&self.control_plane),
             shards,
             clocks: self.clocks(),
             is_alone: self.is_alone(),
@@ -231,28 +225,28 @@ impl Cluster {
     pub(super) fn operations(
         &self,
         disk: &Disk,
-        services: &Services,
+        engine: &Engine,
         (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
-    ) -> Operations {
-        let operations = Operations(Arc::new(operator::Parts {
+    ) -> ClusterService {
+        let operations = ClusterService(Arc::new(LocalNode {
             shards: Arc::clone(&disk.shards),
-            broker: Arc::clone(&services.broker),
-            fleet: services.router.local().clone(),
-            media: services.media.clone(),
-            history: services.history.clone(),
+            broker: Arc::clone(&engine.broker),
+            fleet: engine.router.local().clone(),
+            media: engine.media.clone(),
+            history: engine.history.clone(),
             nodes: Arc::clone(&self.nodes),
             transport: self.transport(),
-            council: Arc::clone(&self.council),
+            control_plane: Arc::clone(&self.control_plane),
             clock: Arc::clone(clock),
             clocks: self.clocks(),
             started_at: self.started_at,
             cuts: Cuts::default(),
-            usage: operator::UsageLog::default(),
-            sinks: Arc::clone(&services.sinks.sinks),
+            usage: UsageLog::default(),
+            sinks: Arc::clone(&engine.sinks.sinks),
             access: Arc::clone(access),
         }));
         if let Some(transport) = self.transport() {
-            operator::serve(&transport, &operations);
+            cluster::serve(&transport, &operations);
         }
         operations
     }
@@ -322,110 +316,5 @@ impl Cluster {
             gossip.shutdown().await;
         }
         linked.transport.shutdown().await;
-    }
-}
-
-/// The council of a cluster: its meta group.
-struct OfMeta {
-    meta: Arc<Meta>,
-    clock: Arc<dyn Clock>,
-}
-
-impl Council for OfMeta {
-    fn map(&self) -> Arc<ClusterMap> {
-        self.meta.map()
-    }
-
-    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>> {
-        Box::pin(async move {
-            let subject = Subject::of(&command);
-            let done = self.meta.command(command).await;
-            done.map(|_outcome| ())
-                .map_err(|error| subject.denied(error))
-        })
-    }
-
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
-        Box::pin(async move {
-            let made = self.meta.create_token(ttl).await;
-            made.map_err(denied).map(|token| Token {
-                token: token.to_string(),
-                expires_at: (self.clock.wall() + ttl).into(),
-            })
-        })
-    }
-}
-
-/// What a refusal is about, for the words that tell an operator what to do instead.
-enum Subject {
-    Remove(NodeId),
-    Prefer(ShardId, NodeId),
-    RotateGossipKey,
-    Other,
-}
-
-impl Subject {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "most refusals say enough")]
-    fn of(command: &Command) -> Self {
-        match command {
-            Command::Remove { node, .. } => Self::Remove(*node),
-            Command::Prefer {
-                shard,
-                node: Some(node),
-            } => Self::Prefer(*shard, *node),
-            Command::RotateGossipKey { .. } => Self::RotateGossipKey,
-            _ => Self::Other,
-        }
-    }
-
-    fn denied(&self, error: MetaError) -> Denied {
-        match (self, &error) {
-            (
-                Self::Remove(node),
-                MetaError::Rejected(Rejected::NodeState {
-                    state: NodeState::Active | NodeState::Draining,
-                    ..
-                }),
-            ) => Denied::Conflict(format!(
-                "{error}: run `umbel ctl drain {node} --wait` first; remove a lost node with --force"
-            )),
-            (Self::Remove(node), MetaError::Rejected(Rejected::Needed { .. })) => {
-                Denied::Conflict(format!(
-                    "{error}. Wait until `umbel ctl shards --trouble` shows none, and start nodes that are down; a node that \
-                     runs leaves by `umbel ctl drain {node} --wait` and `umbel ctl remove {node} --wait`"
-                ))
-            },
-            (Self::Prefer(shard, node), MetaError::Rejected(Rejected::Invalid { .. })) => {
-                Denied::Conflict(format!(
-                    "node {node} has no replica of shard {shard}; `umbel ctl shards` shows which nodes do"
-                ))
-            },
-            (Self::RotateGossipKey, MetaError::Rejected(Rejected::TooMany { .. })) => Denied::Conflict(
-                "the gossip key is being rotated already: that takes 20 seconds, and continues in the background"
-                    .to_owned(),
-            ),
-            _ => denied(error),
-        }
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "the shape `map_err` wants")]
-fn denied(error: MetaError) -> Denied {
-    let why = error.to_string();
-    match error {
-        MetaError::Rejected(Rejected::UnknownNode(_) | Rejected::UnknownShard(_)) => {
-            Denied::NotFound(why)
-        },
-        MetaError::Rejected(_) => Denied::Conflict(why),
-        MetaError::NoQuorum => Denied::NoQuorum(
-            "the cluster has no quorum; `umbel ctl nodes` shows which nodes are down".to_owned(),
-        ),
-        MetaError::Unknown => Denied::NoQuorum(
-            "the request timed out and may have been applied; check before you retry".to_owned(),
-        ),
-        MetaError::Failed(_) => {
-            tracing::warn!(%why, "cannot commit a cluster change");
-            Denied::Internal(why)
-        },
     }
 }

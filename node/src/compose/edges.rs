@@ -3,22 +3,25 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, sync::watch};
-use umbel_actors::ports::Clock;
 use umbel_http::{
-    Control, Identify, Router,
-    auth::{Gatekeeper, Guard},
-    aws_router, f2_certificates, monitoring_router,
-    port::Backend,
-    router,
+    Control, Router,
+    auth::Guard,
+    aws_router, camera_port, f2_certificates, monitoring_router, router,
     server::{Role, Server, TlsSwitch},
 };
 use umbel_mqtt::{
     admission::BrokerAdmission,
-    broker::Broker,
     edge::Edge,
     limits::Limits,
     listener::{self, ListenerConfig, Listeners, Wire},
+    peer::ListenerId,
     transport::{tls::Inside, websocket::Origins},
+};
+use umbel_services::{
+    Services,
+    cameras::CameraService,
+    provisioning::{F2Issuer, ProvisioningService},
+    users::Gatekeeper,
 };
 
 use super::{
@@ -27,12 +30,7 @@ use super::{
     open_files::{self, ConnectionLimits},
     tls::{Named, TlsListeners},
 };
-use crate::{
-    authorities::Desk,
-    config::{self, Config, ListenerKind, NodeRole},
-    identity::{AccessControl, listener_id},
-    provisioning::{F2Issuer, Office},
-};
+use crate::config::{self, CameraPort, Config, ListenerKind, NodeRole};
 
 /// Time an HTTP request in flight may take once the node drains.
 const HTTP_GRACE: Duration = Duration::from_secs(5);
@@ -47,18 +45,14 @@ pub(super) struct Edges {
     endpoints: Endpoints,
     tls: TlsListeners,
     /// Answers new devices as long as it is here.
-    _provisioning: Arc<Office>,
+    _provisioning: Arc<ProvisioningService>,
 }
 
 /// Who answers what comes in.
 pub(super) struct Backends {
-    pub(super) access: Arc<AccessControl>,
-    pub(super) broker: Arc<Broker>,
-    pub(super) api: Arc<dyn Backend>,
-    pub(super) enrolment: Arc<Desk>,
+    pub(super) services: Arc<Services>,
     pub(super) gatekeeper: Arc<dyn Gatekeeper>,
     pub(super) stopping: watch::Receiver<bool>,
-    pub(super) clock: Arc<dyn Clock>,
 }
 
 impl Edges {
@@ -66,11 +60,14 @@ impl Edges {
     pub(super) async fn start(config: &Config, backends: Backends) -> Result<Self, StartError> {
         let mut tls = TlsListeners::new(
             config,
-            backends.access.authorities(),
-            Named::of(&backends.enrolment.signers.authorities()),
+            backends.services.identity.authorities(),
+            Named::of(&backends.services.issuer.signers.authorities()),
         )?;
-        let (office, counter) = Office::open(Arc::clone(&backends.enrolment), &backends.api);
-        backends.access.receive_by(Arc::new(counter.clone()));
+        let (office, counter) = ProvisioningService::open(&backends.services);
+        backends
+            .services
+            .identity
+            .receive_by(Arc::new(counter.clone()));
         let limits = umbel_http::Limits::default();
         let wanted = ConnectionLimits {
             mqtt: config.mqtt.max_connections,
@@ -89,9 +86,9 @@ impl Edges {
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
         let aws = start_aws(config, &backends, &mut tls, &limits).await?;
         let f2 = start_f2_certificates(config, &backends, &limits).await?;
-        backends.broker.provision_by(Arc::new(counter));
-        let desks = (Arc::clone(&backends.api), Arc::clone(&backends.enrolment));
-        let mqtt = start_mqtt(config, backends, &mut tls, connections.mqtt)?;
+        backends.services.broker.provision_by(Arc::new(counter));
+
+        let mqtt = start_mqtt(config, &backends.services, &mut tls, connections.mqtt)?;
         let listeners = mqtt.addresses().iter();
         let mut endpoints = Endpoints {
             listeners: listeners
@@ -104,8 +101,12 @@ impl Edges {
             f2_certificates: f2.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
-        desks.1.listening(&endpoints.listeners, endpoints.api);
-        let camera = super::cameras::start(config, desks, &endpoints, &mut tls, &limits).await?;
+        backends
+            .services
+            .issuer
+            .listening(&endpoints.listeners, endpoints.api);
+        let camera =
+            start_cameras(config, &backends.services, &endpoints, &mut tls, &limits).await?;
         endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
@@ -162,7 +163,7 @@ async fn start_api(
     };
     let limits = api_limits(http, limits);
     let router = router(
-        Arc::clone(&backends.api),
+        Arc::clone(&backends.services),
         Guard::plain(Arc::clone(&backends.gatekeeper)),
         &limits,
         backends.stopping.clone(),
@@ -184,7 +185,7 @@ async fn start_monitoring(
         ..limits.clone()
     };
     let router = monitoring_router(
-        Arc::clone(&backends.api),
+        Arc::clone(&backends.services),
         &limits,
         backends.stopping.clone(),
     );
@@ -203,10 +204,10 @@ async fn start_secure_api(
     let Some(api) = &config.api else {
         return Ok(None);
     };
-    let devices = Arc::clone(&backends.access) as Arc<dyn Identify>;
+    let devices = Arc::clone(&backends.services.identity);
     let gatekeeper = Arc::clone(&backends.gatekeeper);
     let router = router(
-        Arc::clone(&backends.api),
+        Arc::clone(&backends.services),
         Guard::secure(gatekeeper, devices, api.requests_per_minute),
         limits,
         backends.stopping.clone(),
@@ -225,13 +226,13 @@ async fn start_aws(
     let (Some(aws), Some(_)) = (&config.aws, &config.tls) else {
         return Ok(None);
     };
-    let identify = Arc::clone(&backends.access) as Arc<dyn Identify>;
+
     let control = Control {
         gatekeeper: Arc::clone(&backends.gatekeeper),
         requests_per_minute: aws.requests_per_minute,
         stop: backends.stopping.clone(),
     };
-    let router = aws_router(Arc::clone(&backends.api), identify, Some(control), limits);
+    let router = aws_router(Arc::clone(&backends.services), Some(control), limits);
     let tls = listeners.aws()?;
     let server = serve(aws.bind, router, Role::Aws, Some(tls), limits).await?;
     Ok(Some(server))
@@ -250,7 +251,7 @@ async fn start_f2_certificates(
         connections_max: limits.connections_max.min(f2_certificates::CONNECTIONS_MAX),
         ..limits.clone()
     };
-    let issuer = F2Issuer::new(&backends.enrolment, &backends.api, service.valid_for);
+    let issuer = F2Issuer::new(&backends.services, service.valid_for);
     let router = f2_certificates::router(Arc::new(issuer), &limits);
     let server = serve(service.bind, router, Role::F2Certificates, None, &limits).await?;
     Ok(Some(server))
@@ -259,13 +260,16 @@ async fn start_f2_certificates(
 /// Opens the MQTT listeners; a node that is no gateway has none.
 fn start_mqtt(
     config: &Config,
-    backends: Backends,
+    services: &Services,
     tls: &mut TlsListeners,
     connections_max: usize,
 ) -> Result<Listeners<BrokerAdmission>, StartError> {
     let limits = mqtt_limits(&config.mqtt, connections_max);
-    let admission = BrokerAdmission::new(backends.broker, backends.access);
-    let edge = Edge::new(Arc::new(admission), backends.clock, limits);
+    let admission = BrokerAdmission::new(
+        Arc::clone(&services.broker),
+        Arc::clone(&services.identity) as _,
+    );
+    let edge = Edge::new(Arc::new(admission), Arc::clone(&services.clock), limits);
     let judging = Arc::clone(&edge);
     let runtime = tokio::runtime::Handle::current();
     tls.judge_again_by(move || {
@@ -337,10 +341,44 @@ fn listener_config(
         ListenerKind::Wss => Wire::Wss(offer(Inside::WebSocket)?, origins()),
     };
     Ok(ListenerConfig {
-        id: listener_id(listener),
+        id: ListenerId::new(&listener.name),
         bind: listener.bind,
         wire,
         proxy_protocol: listener.proxy_protocol,
         tls_record_bytes_max: listener.tls_record_max,
     })
+}
+
+/// Opens it, if the configuration says so. MQTT listens already: cameras are told where.
+async fn start_cameras(
+    config: &Config,
+    services: &Arc<Services>,
+    at: &Endpoints,
+    tls: &mut TlsListeners,
+    limits: &umbel_http::Limits,
+) -> Result<Option<Server>, StartError> {
+    let Some(CameraPort {
+        bind,
+        ca,
+        is_tls12_only,
+        listener,
+        mut settings,
+    }) = config.cameras.as_deref().cloned()
+    else {
+        return Ok(None);
+    };
+    if let Some(mqtt) = listener.and_then(|name| at.listeners.get(&name)) {
+        settings.broker_port = mqtt.port();
+    }
+    if settings.admits_all && !bind.ip().is_loopback() {
+        tracing::warn!(
+            "anyone who can reach `cameras.bind` can get the shared camera key and upload files: set `devices.admission = \"listed\"` to require a listed camera ID"
+        );
+    }
+    camera_port::metrics::describe();
+    let router = camera_port::router(CameraService::new(Arc::clone(services), settings, ca));
+    let tls = tls.camera(is_tls12_only)?;
+    serve(bind, router, Role::Camera, Some(tls), limits)
+        .await
+        .map(Some)
 }

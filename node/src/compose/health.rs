@@ -14,10 +14,8 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock as _;
 use umbel_cluster::Shards;
-use umbel_http::{
-    Instruments, alerts::AlertService, enrolment::Enrolment, port::Check, sites::SiteLinks,
-};
 use umbel_mqtt::broker::Broker;
+use umbel_services::health::{Check, HealthProbes};
 use umbel_storage::{
     log::{GroupLog, Log, LogError},
     state::State,
@@ -25,10 +23,7 @@ use umbel_storage::{
 };
 
 use super::{disk::Disk, process, readiness::Readiness};
-use crate::{
-    authorities::Desk, catalog::Defined, cautions, certificates::CertificateDesk,
-    clock::SystemClock, config::Http, operator::Operations, sites::Sites,
-};
+use crate::{cautions, clock::SystemClock, config::Http};
 
 /// How long a start waits to hear what the sessions of other nodes want.
 const ROUTES_WITHIN: Duration = Duration::from_secs(10);
@@ -77,29 +72,6 @@ impl Health {
         })
     }
 
-    /// What the HTTP edge shows.
-    pub(super) fn instruments(
-        self: &Arc<Self>,
-        operations: Operations,
-        catalog: Defined,
-        (certificates, enrolment, sites): (CertificateDesk, &Arc<Desk>, &Arc<Sites>),
-        alert_service: Arc<dyn AlertService>,
-    ) -> Instruments {
-        let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
-        Instruments {
-            checks: Box::new(move || checks.checks()),
-            warnings: Box::new(|| cautions::of_certificates(SystemClock::start().wall())),
-            metrics: Box::new(move || metrics.render()),
-            catalog: Arc::new(catalog),
-            certificates: Arc::new(certificates),
-            enrolment: Some(Arc::clone(enrolment) as Arc<dyn Enrolment>),
-            alert_service: Some(alert_service),
-            site_links: Some(Arc::clone(sites) as Arc<dyn SiteLinks>),
-            operator: Arc::new(operations.clone()),
-            elsewhere: Arc::new(operations),
-        }
-    }
-
     /// Says in the log that a node which was started does not serve, and why, and when it does.
     pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> AbortOnDropHandle<()> {
         let health = Arc::clone(self);
@@ -122,6 +94,15 @@ impl Health {
                 sleep(LOOK_EVERY).await;
             }
         }))
+    }
+
+    pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
+        let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
+        HealthProbes {
+            checks: Box::new(move || checks.checks()),
+            warnings: Box::new(|| cautions::of_certificates(SystemClock::start().wall())),
+            metrics: Box::new(move || metrics.render()),
+        }
     }
 
     /// Clients can connect from here on.

@@ -1,28 +1,25 @@
 //! Composition root: storage, shards, fleet, broker and edges become a node. Start goes from the disk outwards, the end comes
 //! the other way round.
 
-mod alerts;
-mod cameras;
 mod cluster;
 mod disk;
 mod drain;
 mod edges;
 mod endpoints;
+mod engine;
 mod error;
 mod health;
 mod link;
 mod open_files;
-mod people;
 mod process;
 mod raft_runtime;
 mod readiness;
-mod revocations;
 mod room;
-mod services;
-mod streams;
+mod sampler;
+mod settings;
 mod sys_topics;
 mod tls;
-mod usage;
+mod trust;
 
 use std::{
     sync::Arc,
@@ -35,29 +32,33 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock;
 use umbel_cluster::link::Transport;
 use umbel_core::ids::NodeId;
-use umbel_http::{Api, auth::Gatekeeper};
+use umbel_services::{
+    Dependencies, Services, alerts,
+    cameras::telegram,
+    certificates::revocations,
+    cluster::ClusterService,
+    configurations,
+    identity::RevocationList,
+    provisioning, rollouts, sites,
+    users::{self, Gatekeeper, UserService},
+};
 use umbel_storage::Ledger;
 
 use self::{
-    alerts::Alerting,
     cluster::Cluster,
     disk::{Disk, Me, Stores, WhenFull},
     edges::{Backends, Edges},
+    engine::Engine,
     health::Health,
     link::Link,
     raft_runtime::RaftRuntime,
-    services::Services,
 };
 pub(crate) use self::{
     disk::Store,
     tls::{TlsListeners, count_reload},
 };
 pub use self::{endpoints::Endpoints, error::StartError};
-use crate::{
-    authorities::Desk, cautions, clock::SystemClock, config::Config, configurations, datadir,
-    identity::RevocationList, membership, operator::Operations, provisioning, renewal, rollouts,
-    sites::Sites,
-};
+use crate::{cautions, clock::SystemClock, config::Config, datadir, membership, renewal};
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
 const SEND_AWAY_SHARE: f64 = 0.5;
@@ -75,7 +76,7 @@ fn tell_ready(node: NodeId, shards: u16, began: Instant) {
 pub struct Node {
     disk: Disk,
     cluster: Cluster,
-    services: Services,
+    engine: Engine,
     edges: Edges,
     health: Arc<Health>,
     /// What follows people, policies, certificates, configurations, rollouts, alerts, sites and the readiness of a start.
@@ -90,66 +91,74 @@ impl Node {
         describe_metrics();
         let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
-        let (access, checks) = people::access(config, &clock)?;
+        let (access, checks) = trust::access(config, &clock)?;
         let (disk, mut cluster, raft_runtime) =
             open_disk_and_join(config, &system, &metrics).await?;
-        people::known(&cluster, &access).await;
+        trust::known(&cluster, &access).await;
         access.refuse(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
-        let services = Services::start(config, &disk, &mut cluster, (&clock, &access)).await?;
-        access.attach(Arc::new(Arc::downgrade(&services.router)));
+        let engine = Engine::start(config, &disk, &mut cluster, (&clock, &access)).await?;
+        access.attach(Arc::new(Arc::downgrade(&engine.router)));
         let readiness = cluster.readiness(disk.shards.shards());
-        let health = Health::new(&disk, readiness, &services.broker, metrics, config.http);
-        let broker = Arc::clone(&services.broker);
-        let operations = cluster.operations(&disk, &services, (&clock, &access));
+        let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
+
+        let operations = cluster.operations(&disk, &engine, (&clock, &access));
         start_statistics(config, &health, &operations);
-        let signers = people::signers(&cluster.catalog, &clock, &access);
-        let (people, defined) = people::start(config, &cluster, checks, &clock, &signers);
-        let enrolment = Arc::new(Desk::new(config, &signers, &services.router, &access));
-        let certificates = revocations::desk(config, &cluster, &services, &operations, &clock);
-        let alerting = Alerting::new(config, &cluster, &services, &operations, &clock);
-        let sites = Sites::new(config, &certificates, &signers, disk.shards.shards());
-        let desks = (certificates.clone(), &enrolment, &sites);
-        let instruments = health.instruments(operations, defined, desks, alerting.alert_service());
-        let router = services.router.as_ref().clone();
-        let api = Api::new(router, Arc::clone(&broker), Arc::clone(&clock), instruments);
-        let backends = Backends {
-            access: Arc::clone(&access),
-            broker,
-            api: Arc::new(api),
-            enrolment,
-            gatekeeper: Arc::clone(&people) as Arc<dyn Gatekeeper>,
-            stopping: health.stopping(),
-            clock,
+        let dependencies = Dependencies {
+            cluster: operations,
+            fleet: engine.router.as_ref().clone(),
+            catalog: Arc::clone(&cluster.catalog),
+            revocations: Arc::clone(&cluster.revocations),
+            passwords: checks,
+            health: health.probes(),
         };
-        let telegram = alerting.tell_of_cameras(&backends.api);
+        let services = Services::new(settings::services(config, cluster.nodes.me()), dependencies);
+        let user_settings = settings::users(config);
+        let users = Arc::new(UserService::new(
+            &user_settings,
+            &services.catalog,
+            &cluster.freshness,
+        ));
+        let backends = Backends {
+            services: Arc::clone(&services),
+            gatekeeper: Arc::clone(&users) as Arc<dyn Gatekeeper>,
+            stopping: health.stopping(),
+        };
+        let telegram = telegram::start(Arc::clone(&services));
         let mut edges = match Edges::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
-                Box::pin(abandon(&health, services, cluster, disk, config.node.drain)).await;
+                Box::pin(abandon(&health, engine, cluster, disk, config.node.drain)).await;
                 return Err(error);
             },
         };
         health.listening();
         edges.add_cluster_endpoints(cluster.addresses());
-        let (listeners, sources) = (edges.tls_listeners().clone(), (&cluster, &services.broker));
+        let (listeners, sources) = (edges.tls_listeners().clone(), (&cluster, &engine.broker));
+        let (signers, endpoints) = (&services.issuer.signers, edges.endpoints());
         let followers = [
-            people::follow(&access, sources, &signers, listeners.clone()),
-            renewal::start(&signers, listeners.clone(), cluster.catalog.watch()),
-            revocations::follow(&access, &cluster, &services.broker, listeners),
-            revocations::look_after(&access, certificates),
-            configurations::follow(&cluster.catalog, services.router.local()),
-            rollouts::start(&cluster.catalog, &services.router, system),
-            alerting.start(edges.endpoints()),
+            trust::follow(&access, sources, signers, listeners.clone()),
+            renewal::start(signers, listeners.clone(), cluster.catalog.watch()),
+            revocations::follow(
+                &access,
+                &cluster.revocations,
+                &cluster.freshness,
+                &engine.broker,
+                Box::new(move || listeners.judge_again()),
+            ),
+            revocations::look_after(&access, services.certificates.clone()),
+            configurations::follow(&cluster.catalog, engine.router.local()),
+            rollouts::start(&cluster.catalog, &engine.router, system),
+            services.alerts.start(endpoints.api, endpoints.http),
             telegram,
-            people::found(config, &people, &signers, &cluster).await,
-            sites.start(),
+            users::bootstrap(&user_settings, &users, signers, cluster.is_alone()).await,
+            Arc::clone(&services.sites).start(),
             health.tell_when_it_serves(),
         ];
         tell_ready(cluster.nodes.me(), disk.shards.shards(), began);
         Ok(Self {
             disk,
             cluster,
-            services,
+            engine,
             edges,
             health,
             _followers: followers,
@@ -189,7 +198,7 @@ impl Node {
         self.cluster
             .hand_over(&self.disk, HAND_OVER_MAX.min(left))
             .await;
-        self.services
+        self.engine
             .stop(patience.saturating_sub(began.elapsed()))
             .await;
         // a disk that does not answer must not hold up the end: a message may come twice, which QoS 1 allows
@@ -208,21 +217,21 @@ impl Node {
 }
 
 /// Starts the tasks that read this node's metrics periodically.
-fn start_statistics(config: &Config, health: &Arc<Health>, operations: &Operations) {
+fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterService) {
     sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
-    usage::start(operations, health.metrics(), &config.node.data_dir);
+    sampler::start(operations, health.metrics(), &config.node.data_dir);
 }
 
 /// Ends what a start had begun before a port could not be opened.
 async fn abandon(
     health: &Health,
-    services: Services,
+    engine: Engine,
     cluster: Cluster,
     disk: Disk,
     patience: Duration,
 ) {
     health.stop();
-    services.stop(patience).await;
+    engine.stop(patience).await;
     cluster.leave().await;
     disk.close().await;
 }
@@ -260,8 +269,8 @@ fn describe_metrics() {
     readiness::describe();
     revocations::describe();
     tls::describe();
-    crate::alerts::describe();
-    crate::sites::describe();
+    alerts::describe();
+    sites::describe();
     cautions::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();

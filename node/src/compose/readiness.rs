@@ -8,10 +8,11 @@ use umbel_core::{
     cluster::NodeState,
     ids::{NodeId, ShardId},
 };
-use umbel_http::port::Check;
+use umbel_services::{
+    cluster::{ControlPlane, distance},
+    health::Check,
+};
 use umbel_storage::nodes::{Nodes, Reach};
-
-use crate::operator::{Council, distance};
 
 /// Shards this node owns.
 const OWNED: &str = "umbel_cluster_owned_shards";
@@ -44,7 +45,7 @@ pub(super) fn describe() {
 /// This node among the others.
 pub(super) struct Readiness {
     pub(super) nodes: Arc<dyn Nodes>,
-    pub(super) council: Arc<dyn Council>,
+    pub(super) control_plane: Arc<dyn ControlPlane>,
     pub(super) shards: u16,
     /// None in a cluster of one.
     pub(super) clocks: Option<Arc<ClockOffsets>>,
@@ -104,7 +105,7 @@ impl Readiness {
     }
 
     fn drain(&self) -> Check {
-        let map = self.council.map();
+        let map = self.control_plane.map();
         let state = map.nodes.get(&self.nodes.me()).map(|node| node.state);
         let ok = !matches!(
             state,
@@ -209,15 +210,15 @@ mod tests {
     };
 
     use super::*;
-    use crate::operator::Alone;
+    use umbel_services::cluster::Standalone;
 
     const SHARDS: u16 = 4;
 
     fn readiness(nodes: &Arc<MemoryNodes>) -> Readiness {
-        let council = Alone::new(NodeId(1), SHARDS, Timestamp::from_millis(0));
+        let control_plane = Standalone::new(NodeId(1), SHARDS, Timestamp::from_millis(0));
         Readiness {
             nodes: Arc::<MemoryNodes>::clone(nodes),
-            council: Arc::new(council),
+            control_plane: Arc::new(control_plane),
             shards: SHARDS,
             clocks: None,
             is_alone: false,

@@ -14,14 +14,13 @@ use rustix::{
 };
 use tokio::{task::spawn_blocking, time::sleep};
 use umbel_core::time::Timestamp;
-use umbel_http::usage::Usage;
 use umbel_mqtt::broker::metrics::{DELIVERED, DROPPED, PUBLISHED};
+use umbel_services::cluster::{ClusterService, Usage, UsageLog};
 
 use super::{process, sys_topics::sums};
-use crate::operator::{Operations, UsageLog};
 
 /// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
-pub(super) fn start(operations: &Operations, metrics: PrometheusHandle, data_dir: &Path) {
+pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, data_dir: &Path) {
     const STEP: u64 = UsageLog::INTERVAL_MILLIS;
     let (node, clock) = (
         Arc::downgrade(&operations.0),

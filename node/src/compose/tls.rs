@@ -10,12 +10,11 @@ use rustls::{RootCertStore, pki_types::CertificateDer};
 use umbel_http::server::{self, TlsSwitch};
 use umbel_mqtt::transport::tls::{ClientCertificates, Inside, TlsHandle, server_config};
 use umbel_pki::ServerTls;
+use umbel_services::{certificates::Known, identity::Authorities};
 
 use super::error::StartError;
 use crate::{
-    authorities::Known,
     config::{Config, Identity},
-    identity::Authorities,
     renewal,
 };
 

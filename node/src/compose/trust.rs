@@ -1,30 +1,19 @@
-//! Who is let in: passwords, the people of the catalog, and the first of them.
+//! Keeps client authentication and the TLS listeners in step with the catalog.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::ports::Clock;
-use umbel_cluster::meta::{CatalogStore, Source};
-use umbel_http::catalog::Configured;
+use umbel_cluster::meta::Source;
 use umbel_mqtt::broker::Broker;
+use umbel_services::{certificates::Signers, identity::AccessControl, users::PasswordChecks};
 
 use super::{
     cluster::Cluster,
     error::StartError,
     tls::{Named, TlsListeners},
 };
-use crate::{
-    authorities::{Signers, Vault},
-    catalog::Defined,
-    config::{Config, Own},
-    configurations,
-    identity::AccessControl,
-    people::{FirstUser, Oidc, PasswordChecks, People, Records, new_key},
-};
-
-/// How long a start waits for the first user: whoever tries a node out reads the password among the first lines.
-const FOUND_WITHIN: Duration = Duration::from_secs(3);
+use crate::config::Config;
 
 /// The judge of all doors for devices and apps, and the place where passwords are checked.
 pub(super) fn access(
@@ -33,7 +22,11 @@ pub(super) fn access(
 ) -> Result<(Arc<AccessControl>, Arc<PasswordChecks>), StartError> {
     let checks = PasswordChecks::new();
     let checks = Arc::new(checks.map_err(|e| StartError::Passwords(e.to_string()))?);
-    let access = AccessControl::new(config, Arc::clone(clock), Arc::clone(&checks));
+    let access = AccessControl::new(
+        super::settings::identity(config),
+        Arc::clone(clock),
+        Arc::clone(&checks),
+    );
     Ok((Arc::new(access), checks))
 }
 
@@ -82,80 +75,4 @@ pub(super) fn follow(
             }
         }
     }))
-}
-
-/// Who signs for devices with the authorities of the catalog.
-pub(super) fn signers(
-    catalog: &Arc<CatalogStore>,
-    clock: &Arc<dyn Clock>,
-    access: &AccessControl,
-) -> Arc<Signers> {
-    let vault = Arc::clone(catalog) as Arc<dyn Vault>;
-    let signers = Signers::new(vault, Arc::clone(clock), access.authorities());
-    Arc::new(signers)
-}
-
-/// People, and what they define, for the API.
-pub(super) fn start(
-    config: &Config,
-    cluster: &Cluster,
-    checks: Arc<PasswordChecks>,
-    clock: &Arc<dyn Clock>,
-    signers: &Arc<Signers>,
-) -> (Arc<People>, Defined) {
-    let (catalog, node) = (&cluster.catalog, cluster.nodes.me().0);
-    let own = config.own.iter().cloned();
-    let configured = own.map(|Own { kind, name, file }| Configured {
-        kind,
-        name,
-        node,
-        file: file.display().to_string(),
-    });
-    let defined = Defined {
-        configured: configured.collect(),
-        signers: Arc::clone(signers),
-        store: Arc::clone(catalog),
-        checks: Arc::clone(&checks),
-        clock: Arc::clone(clock),
-        shadow_fields: config.devices.shadow_fields.clone(),
-        terms: configurations::terms(config),
-    };
-    let (key, key_file) = new_key(&config.node.data_dir);
-    let records = Arc::clone(catalog) as Arc<dyn Records>;
-    let people = People::start(records, checks, Arc::clone(clock), (&key, key_file));
-    let people = people.with_vault(Arc::clone(catalog) as Arc<dyn Vault>);
-    let people = people.with_freshness(&cluster.freshness);
-    let people = people.with_provider(config.oidc.clone().map(Oidc::new));
-    (Arc::new(people), defined)
-}
-
-/// Gives a new cluster what it needs: the authority of this machine, if its key lies beside its certificate, and a first
-/// user. A cluster that has users is not new.
-pub(super) async fn found(
-    config: &Config,
-    people: &Arc<People>,
-    signers: &Arc<Signers>,
-    cluster: &Cluster,
-) -> AbortOnDropHandle<()> {
-    let first = FirstUser {
-        file: config.node.admin_password_file.clone(),
-    };
-    let credentials = config.node.aws_credentials_file.clone();
-    let ca = config.tls.as_ref().map(|tls| tls.ca.clone());
-    let (people, signers) = (Arc::clone(people), Arc::clone(signers));
-    let mut found = AbortOnDropHandle::new(tokio::spawn(async move {
-        if let Some(ca) = ca
-            && !people.has_users()
-        {
-            signers.take_over(&ca).await;
-        }
-        first.found(Arc::clone(&people)).await;
-        if let Some(file) = credentials.filter(|file| !file.exists()) {
-            people.write_aws_credentials(&file).await;
-        }
-    }));
-    if cluster.is_alone() && timeout(FOUND_WITHIN, &mut found).await.is_err() {
-        tracing::debug!("there is no first user yet");
-    }
-    found
 }

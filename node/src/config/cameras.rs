@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use hyper::http::uri::Authority;
 use rustls::{client::verify_server_name, pki_types::ServerName, server::ParsedCertificate};
 use serde::{Deserialize, Serialize};
-use umbel_http::camera_port::Settings;
+use umbel_services::cameras::CameraSettings;
 
 use super::{
     ConfigError,
@@ -53,7 +53,7 @@ pub struct CameraPort {
     /// The listener whose port cameras are told, once it has one; none if the settings have the port.
     pub listener: Option<String>,
     /// What its routes go by.
-    pub settings: Settings,
+    pub settings: CameraSettings,
 }
 
 /// `None` if the port is closed. `[tls]` was judged before.
@@ -91,7 +91,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
         listener: listener
             .filter(|_| broker.is_none())
             .map(|one| one.name.clone()),
-        settings: Settings {
+        settings: CameraSettings {
             address: cameras.address.clone(),
             broker_port: broker.as_ref().map_or(0, |(_, port)| *port),
             broker: broker.map(|(host, _)| host),

@@ -30,21 +30,23 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-pub use cameras::CameraPort;
-pub use certificates::{Pair, Tls};
-pub use cluster::{Cluster, Link};
-pub use events::DeviceEvents;
-pub use f2_certificates::CertificateService;
-pub use load::{Loaded, Origin, load};
-pub use mqtt::Mqtt;
-pub use quotas::ResolvedQuotas;
-pub use raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole};
-pub use reference::reference;
-pub use resolved::{
-    Actors, Api, Aws, Config, Devices, Http, Listener, Log, Node, Oidc, Own, Policies,
-    Provisioning, Shadows, Storage, User, UserPolicy,
+pub use self::{
+    cameras::CameraPort,
+    certificates::{Pair, Tls},
+    cluster::{Cluster, Link},
+    events::DeviceEvents,
+    f2_certificates::CertificateService,
+    load::{Loaded, Origin, load},
+    mqtt::Mqtt,
+    quotas::ResolvedQuotas,
+    raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},
+    reference::reference,
+    resolved::{
+        Actors, Api, Aws, Config, Devices, Http, Listener, Log, Node, Own, Policies, Shadows,
+        Storage,
+    },
+    show::show,
 };
-pub use show::show;
 
 /// Why a configuration cannot be used. Nothing was started.
 #[derive(Debug, Error)]

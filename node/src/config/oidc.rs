@@ -5,17 +5,16 @@ use std::{collections::BTreeMap, path::Path};
 use hyper::Uri;
 use rustls::RootCertStore;
 use umbel_core::{catalog::Name, text};
-use umbel_http::auth::Secret;
+use umbel_services::users::{OidcSettings, Secret};
 use umbel_web::is_private;
 
 use super::{
     ConfigError,
     raw::{self, Raw},
     resolve::wrong,
-    resolved::Oidc,
 };
 
-pub(super) fn resolve(raw: &Raw) -> Result<Option<Oidc>, ConfigError> {
+pub(super) fn resolve(raw: &Raw) -> Result<Option<OidcSettings>, ConfigError> {
     let Raw { oidc, api, .. } = raw;
     let Some(issuer) = &oidc.issuer else {
         if oidc.client_id.is_some() || !oidc.groups.is_empty() {
@@ -42,7 +41,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<Oidc>, ConfigError> {
         .chain(oidc.scopes.iter().map(String::as_str));
     let mut scopes: Vec<_> = scopes.collect();
     scopes.dedup();
-    Ok(Some(Oidc {
+    Ok(Some(OidcSettings {
         issuer: origin_or_path("oidc.issuer", issuer)?,
         client_id,
         client_secret: secret(oidc)?,
@@ -129,7 +128,7 @@ pub(super) fn roots(key: &str, path: &Path) -> Result<RootCertStore, ConfigError
 mod tests {
     use super::*;
 
-    fn judged(oidc: &str) -> Result<Option<Oidc>, String> {
+    fn judged(oidc: &str) -> Result<Option<OidcSettings>, String> {
         let text = format!("[api]\nbind = \"127.0.0.1:0\"\n[oidc]\n{oidc}");
         let raw: Raw = toml::from_str(&text).map_err(|error| error.to_string())?;
         resolve(&raw).map_err(|error| error.to_string())

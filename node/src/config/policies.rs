@@ -10,12 +10,9 @@ use umbel_core::{
     policy::{Policy, Subject},
     text,
 };
+use umbel_services::identity::UserPolicy;
 
-use super::{
-    ConfigError, raw,
-    resolve::wrong,
-    resolved::{Policies, UserPolicy},
-};
+use super::{ConfigError, raw, resolve::wrong, resolved::Policies};
 
 /// The policies of `[policy]`.
 pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {

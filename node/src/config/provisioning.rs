@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use hyper::Uri;
 use umbel_core::catalog::Name;
+use umbel_services::provisioning::HookSettings;
 use umbel_web::is_private;
 
-use super::{ConfigError, oidc::roots, raw, resolve::wrong, resolved::Provisioning};
+use super::{ConfigError, oidc::roots, raw, resolve::wrong};
 
-pub(super) fn resolve(raw: &raw::Provisioning) -> Result<Provisioning, ConfigError> {
+pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigError> {
     let key = "provisioning.hooks";
     let mut hooks = BTreeMap::new();
     for (name, url) in &raw.hooks {
@@ -24,14 +25,14 @@ pub(super) fn resolve(raw: &raw::Provisioning) -> Result<Provisioning, ConfigErr
     }
     let ca = raw.ca.as_deref();
     let roots = ca.map(|path| roots("provisioning.ca", path)).transpose()?;
-    Ok(Provisioning { hooks, roots })
+    Ok(HookSettings { hooks, roots })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn judged(text: &str) -> Result<Provisioning, String> {
+    fn judged(text: &str) -> Result<HookSettings, String> {
         let raw: raw::Provisioning = toml::from_str(text).expect("known keys");
         resolve(&raw).map_err(|error| error.to_string())
     }

@@ -6,7 +6,9 @@ use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 use umbel_core::{
     device::{HeartbeatRule, ShadowFields},
     ids::ShadowName,
+    text::plain,
 };
+use umbel_services::identity::StaticUser;
 
 use super::{
     ConfigError, addresses,
@@ -15,11 +17,10 @@ use super::{
     raw::{self, Identity, ListenerKind, Raw},
     resolved::{
         Actors, Api, Audit, Aws, Config, Configurations, Devices, Http, Listener, Log, Node,
-        Shadows, Storage, User,
+        Shadows, Storage,
     },
     units::{Size, Span},
 };
-use umbel_ctl::terminal;
 
 pub(super) fn wrong(key: impl Into<String>, detail: impl Into<String>) -> ConfigError {
     ConfigError::Value {
@@ -217,7 +218,7 @@ fn tls(raw: &Raw) -> Result<Option<Tls>, ConfigError> {
 fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Result<(), ConfigError> {
     let mut seen = BTreeSet::new();
     for name in names {
-        let shown = terminal::plain(name);
+        let shown = plain(name);
         let why = if name.is_empty() {
             "has no name"
         } else if shown != *name {
@@ -232,12 +233,12 @@ fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> Resul
     Ok(())
 }
 
-fn users(raw: &[raw::User]) -> Result<Vec<User>, ConfigError> {
+fn users(raw: &[raw::User]) -> Result<Vec<StaticUser>, ConfigError> {
     check_names("user", raw.iter().map(|user| &user.name))?;
     raw.iter().map(user).collect()
 }
 
-fn user(raw: &raw::User) -> Result<User, ConfigError> {
+fn user(raw: &raw::User) -> Result<StaticUser, ConfigError> {
     let key = format!("user `{}`", raw.name);
     let hash = argon2::PasswordHash::new(&raw.password_hash);
     if !hash.is_ok_and(|hash| argon2::Algorithm::try_from(hash.algorithm).is_ok()) {
@@ -246,7 +247,7 @@ fn user(raw: &raw::User) -> Result<User, ConfigError> {
             "password_hash is not an Argon2 PHC string; `umbel user hash` creates one",
         ));
     }
-    Ok(User {
+    Ok(StaticUser {
         name: raw.name.clone(),
         password_hash: raw.password_hash.clone(),
         policy: policies::of_user(&key, raw.policy.as_deref())?,

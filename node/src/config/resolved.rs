@@ -5,16 +5,15 @@
     reason = "the keys are documented where they are written: raw.rs"
 )]
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use rustls::RootCertStore;
 use umbel_core::{
-    catalog::{Kind, Name},
+    catalog::Kind,
     device::{HeartbeatRule, ShadowFields},
     ids::ShadowName,
     policy::Policy,
 };
-use umbel_http::auth::Secret;
+use umbel_services::{identity::StaticUser, provisioning::HookSettings, users::OidcSettings};
 
 use super::{
     certificates::{Pair, Tls},
@@ -59,11 +58,11 @@ pub struct Config {
     /// Our API for those who say who they are.
     pub api: Option<Api>,
     /// Who else says who people are.
-    pub oidc: Option<Oidc>,
+    pub oidc: Option<OidcSettings>,
     /// The port of cameras.
     pub cameras: Option<Box<super::CameraPort>>,
     /// Devices that get their identity by templates.
-    pub provisioning: Provisioning,
+    pub provisioning: HookSettings,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
     /// The certificate service of F2 controllers.
@@ -75,7 +74,7 @@ pub struct Config {
     /// MQTT listeners.
     pub listeners: Vec<Listener>,
     /// Apps with passwords.
-    pub users: Vec<User>,
+    pub users: Vec<StaticUser>,
     /// What has a name that a resource of the catalog may have, too.
     pub own: Vec<Own>,
 }
@@ -168,30 +167,6 @@ pub struct Api {
     pub requests_per_minute: u32,
 }
 
-/// See `[provisioning]`.
-#[derive(Clone, Debug, Default)]
-pub struct Provisioning {
-    pub hooks: BTreeMap<Name, String>,
-    pub roots: Option<RootCertStore>,
-}
-
-/// See `[oidc]`.
-#[derive(Clone, Debug)]
-pub struct Oidc {
-    /// Without a slash at its end.
-    pub issuer: String,
-    pub client_id: String,
-    pub client_secret: Option<Secret>,
-    /// With `openid`, between blanks.
-    pub scope: String,
-    pub groups_claim: String,
-    pub groups: BTreeMap<String, Vec<Name>>,
-    pub name_claim: String,
-    pub url: Option<String>,
-    /// None: whom the system trusts.
-    pub roots: Option<RootCertStore>,
-}
-
 /// See `[aws]`.
 #[derive(Clone, Debug)]
 pub struct Aws {
@@ -207,17 +182,6 @@ pub struct Policies {
     pub device: Option<Policy>,
     /// Apps with a password.
     pub app: Option<Policy>,
-}
-
-/// What an app may do.
-#[derive(Clone, Debug)]
-pub enum UserPolicy {
-    /// What its own file says.
-    Own(Policy),
-    /// What a policy of the catalog says.
-    Named(Name),
-    /// What all apps may do.
-    OfApps,
 }
 
 /// See `[log]`.
@@ -238,15 +202,4 @@ pub struct Listener {
     pub proxy_protocol: bool,
     pub tls_record_max: Option<usize>,
     pub origins: Vec<String>,
-}
-
-/// See `[[user]]`.
-#[derive(Clone, Debug)]
-pub struct User {
-    /// User name.
-    pub name: String,
-    /// Argon2id hash in PHC form.
-    pub password_hash: String,
-    /// What the user may do.
-    pub policy: UserPolicy,
 }

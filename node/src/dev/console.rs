@@ -3,9 +3,10 @@
 use std::{net::SocketAddr, path::Path};
 
 use umbel_actors::ports::Clock;
+use umbel_services::users::login_code;
 
 use super::{Files, PASSWORD_FILE};
-use crate::{clock::SystemClock, people::login_code};
+use crate::clock::SystemClock;
 
 /// The console's address, and a link that logs in once. It is that of the listener without TLS: browsers do not know the
 /// authority of `umbel dev`, and trust `localhost`. `config` is the configuration of that node.

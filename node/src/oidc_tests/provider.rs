@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, convert::Infallible, sync::Arc, time::SystemTime};
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
     Request, Response, StatusCode,
@@ -23,8 +26,6 @@ use ring::{
 };
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinHandle};
-
-use super::super::web::basic;
 
 pub(super) const CLIENT: &str = "umbel";
 pub(super) const SECRET: &str = "hush: 100%";
@@ -288,4 +289,11 @@ impl State {
         };
         format!("{message}.{}", text(&signature))
     }
+}
+
+/// How a client shows its secret (RFC 6749, 2.3.1).
+fn basic(client: &str, secret: &str) -> String {
+    let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+    let both = format!("{}:{}", escaped(client), escaped(secret));
+    format!("Basic {}", STANDARD.encode(both))
 }

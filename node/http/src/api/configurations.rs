@@ -17,6 +17,7 @@ use umbel_core::{
     json::{Json as Value, Members},
     shadow::{self, Reply, Request, ShadowKind},
 };
+use umbel_services::{Services, access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
@@ -27,10 +28,8 @@ use super::{
     openapi::problems::{Always, OnDevice},
 };
 use crate::{
-    auth::{Asker, Scope},
-    port::Backend,
+    auth::Asker,
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 /// How often a device is looked at again after somebody else was faster.
@@ -94,15 +93,15 @@ pub(super) async fn get(
 ) -> Result<Response, Problem> {
     parameters.only(&["version", "origin"], &[])?;
     let is_explained = parameters.flag("origin")?;
-    let device = context.backend.device(&id).await?;
+    let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
-    let (held, wanted) = settled(context.backend.as_ref(), &id, &device).await?;
+    let (held, wanted) = settled(&context.services, &id, &device).await?;
     let told = held.desired.get(VERSION).and_then(Value::text);
     if let Some(has) = parameters.one("version").filter(|has| !has.is_empty()) {
         // The `+` of a mark that was sent back as it is.
         let has = &has.replace(' ', "+");
         if may_report(&asker) {
-            note(context.backend.as_ref(), &id, &held, has).await;
+            note(&context.services, &id, &held, has).await;
         }
         if told == Some(has.as_str()) && !is_explained {
             return Ok(StatusCode::NOT_MODIFIED.into_response());
@@ -134,11 +133,11 @@ fn shown(held: &Held) -> Members {
 }
 
 /// What a device begins with; nothing, if nothing is for it. It asks again soon.
-pub(super) async fn first(backend: &dyn Backend, id: &DeviceId) -> Members {
-    let Ok(Some(device)) = backend.device(id).await else {
+pub(super) async fn first(services: &Services, id: &DeviceId) -> Members {
+    let Ok(Some(device)) = services.devices.get(id).await else {
         return Members::default();
     };
-    match settled(backend, id, &device).await {
+    match settled(services, id, &device).await {
         Ok((held, _)) => shown(&held),
         Err(_nothing) => Members::default(),
     }
@@ -161,17 +160,19 @@ pub(super) async fn progress(
     cluster: Scope,
 ) -> Result<Json<Following>, Problem> {
     cluster.require_whole("these counts")?;
-    let backend = context.backend.as_ref();
-    let progress = backend.configured().await?;
+    let services = &context.services;
+    let progress = services.fleet.configured().await?;
     let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
     let mut following = Following::from(&progress);
     for id in progress.stuck {
-        if let Some(device) = backend
-            .device(&id)
+        if let Some(device) = services
+            .devices
+            .get(&id)
             .await?
             .filter(|device| scope.has(device))
         {
-            let misfit = backend
+            let misfit = services
+                .devices
                 .configurations()
                 .wanted(&device.record.attributes)
                 .err();
@@ -197,7 +198,7 @@ fn may_report(asker: &Asker) -> bool {
 }
 
 /// Takes down what a device says that it runs. It gets its answer all the same: it asks again soon.
-async fn note(backend: &dyn Backend, id: &DeviceId, held: &Held, has: &str) {
+async fn note(services: &Services, id: &DeviceId, held: &Held, has: &str) {
     let before = held.reported.get(VERSION).and_then(Value::text);
     if before == Some(has) || has.len() > VERSION_BYTES_MAX {
         return;
@@ -205,9 +206,9 @@ async fn note(backend: &dyn Backend, id: &DeviceId, held: &Held, has: &str) {
     let version = Members::from_iter([(VERSION.into(), Value::Text(has.into()))]);
     let reported = Members::from_iter([("reported".into(), Value::Object(version))]);
     let payload = Bytes::from(format!(r#"{{"state":{}}}"#, body::text(reported)));
-    let plan = backend.configurations();
+    let plan = services.devices.configurations();
     if let Some(request) = request(&plan, shadow::Verb::Update, payload)
-        && let Err(error) = backend.shadow(id, request).await
+        && let Err(error) = services.devices.shadow(id, request).await
     {
         tracing::debug!(device = %id, %error, "cannot record the reported version");
     }
@@ -215,13 +216,13 @@ async fn note(backend: &dyn Backend, id: &DeviceId, held: &Held, has: &str) {
 
 /// The shadow of a device once it says what people defined, and what that is.
 async fn settled(
-    backend: &dyn Backend,
+    services: &Services,
     id: &DeviceId,
     device: &DeviceView,
 ) -> Result<(Held, Option<Wanted>), Problem> {
-    let plan = backend.configurations();
+    let plan = services.devices.configurations();
     for _ in 0..ATTEMPTS {
-        let held = held(backend, &plan, id).await?;
+        let held = held(services, &plan, id).await?;
         if device.record.evidence == Evidence::Site && !held.desired.is_empty() {
             // Its site brings it.
             return Ok((held, None));
@@ -249,7 +250,7 @@ async fn settled(
         let Some(request) = request(&plan, shadow::Verb::Update, payload) else {
             break;
         };
-        match backend.shadow(id, request).await? {
+        match services.devices.shadow(id, request).await? {
             Reply::Accepted(_) => {},
             Reply::Rejected(why) if why.error.code == 409 => {},
             Reply::Rejected(why) => {
@@ -271,9 +272,9 @@ fn request(plan: &Plan, verb: shadow::Verb, payload: Bytes) -> Option<Request> {
     })
 }
 
-async fn held(backend: &dyn Backend, plan: &Plan, id: &DeviceId) -> Result<Held, Refused> {
+async fn held(services: &Services, plan: &Plan, id: &DeviceId) -> Result<Held, Refused> {
     match request(plan, shadow::Verb::Get, Bytes::new()) {
-        Some(request) => Ok(read(&backend.shadow(id, request).await?)),
+        Some(request) => Ok(read(&services.devices.shadow(id, request).await?)),
         None => Ok(Held::default()),
     }
 }

@@ -12,12 +12,12 @@ use umbel_core::{
     ids::{ClientId, DeviceId, ShadowName},
     shadow::ShadowKind,
 };
+use umbel_services::{access::Scope, devices::CLASSIC};
 
-use super::shadows::model::CLASSIC;
 use crate::{
     cursor,
     limits::{FACT_FILTER_MAX, PAGE_DEFAULT, PAGE_MAX},
-    problem::Problem,
+    problem::{Kind, Problem},
 };
 
 /// The path of a device.
@@ -327,5 +327,14 @@ impl Parameters {
         query.append_pair("cursor", cursor);
         let link = format!("<{}?{}>; rel=\"next\"", self.uri.path(), query.finish());
         HeaderValue::try_from(link).ok()
+    }
+}
+
+impl FromRequestParts<super::Context> for Scope {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &super::Context) -> Result<Self, Problem> {
+        let scope = parts.extensions.get::<Self>().cloned();
+        scope.ok_or_else(|| Problem::new(Kind::Internal))
     }
 }

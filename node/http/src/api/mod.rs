@@ -13,17 +13,21 @@ use axum::{
 };
 use tokio::sync::watch;
 use umbel_core::quota::Quota;
+use umbel_services::{
+    Services,
+    access::{ByteRate, Permit, Pool, Principal, Rates, Requester, Shares},
+    users::Gatekeeper,
+};
 
+pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
+use self::routes::{Route, routes};
+pub(crate) use self::{body::members, faces::errors::Dialect, input::Segments};
 use crate::{
     audit::Audit,
-    auth::{Gatekeeper, Guard, Principal, Rates, name_requester},
+    auth::{Guard, name_requester},
     limits::Limits,
-    port::Backend,
     problem::Problem,
-    server::{
-        Role, layers,
-        quota::{ByteRate, Permit, Pool, Requester, Shares},
-    },
+    server::{Role, layers},
 };
 
 mod alerts;
@@ -57,23 +61,13 @@ mod sites;
 mod streams;
 mod users;
 
-pub(crate) use body::members;
-pub(crate) use faces::errors::Dialect;
-pub(crate) use input::Segments;
-pub(crate) use provisioning::assign::{assign, check_assignment};
-pub use provisioning::claim::{Declined, claim};
-use routes::{Route, routes};
-
-pub use health::disk_full::waiting_router;
-pub use health::monitoring::monitoring_router;
-
 /// The path of devices. Some routes stand where a device may be that is called so.
 const DEVICES: &str = "/api/v1/devices/";
 
 /// What handlers need.
 #[derive(Clone)]
 struct Context {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     gatekeeper: Arc<dyn Gatekeeper>,
     limits: Arc<Limits>,
     /// Whether this is the listener with TLS.
@@ -97,20 +91,20 @@ struct Context {
 impl Context {
     /// A slot for an event stream or an export.
     fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
-        self.streams.take(&Requester::of(principal), 1)
+        Ok(self.streams.take(&Requester::of(principal), 1)?)
     }
 }
 
 /// Our API as a router, behind a guard. Event streams end once `stop` holds true.
 pub fn router(
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     guard: Guard,
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let audit = Audit::start(Arc::clone(&backend), limits, stop.clone());
+    let audit = Audit::start(Arc::clone(&services), limits, stop.clone());
     let context = Context {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
         refusals: Arc::new(Rates::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
@@ -137,7 +131,7 @@ pub fn router(
             .recognising(
                 provisioning::est::routes(),
                 Arc::clone(&audit),
-                Arc::clone(&backend),
+                Arc::clone(&services),
             )
             .route_layer(middleware::map_response(provisioning::est::in_plain_text))
             .merge(sites::exchange()),
@@ -147,7 +141,7 @@ pub fn router(
     };
     let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
-        .before(router.merge(faces::undescribed()), audit, backend)
+        .before(router.merge(faces::undescribed()), audit, services)
         .route("/api/openapi.json", get(openapi::get))
         .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)

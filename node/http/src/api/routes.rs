@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
-use futures_util::future::BoxFuture;
+use umbel_actors::ports::BoxFuture;
 use umbel_core::catalog::Kind;
 use utoipa::{
     __dev::{SchemaReferences, Tags},

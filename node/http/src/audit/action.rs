@@ -6,9 +6,10 @@ use axum::{
     response::Response,
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
+use umbel_services::certificates::Door;
 
 use super::{About, Change, provisioning};
-use crate::{aws::ACTS, enrolment::Door};
+use crate::aws::ACTS;
 
 /// Something that somebody wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 
 mod action;
 mod change;
-mod journal;
+mod policies;
 mod provisioning;
 mod resource;
 mod stream;
@@ -29,22 +29,23 @@ use umbel_core::{
     audit::{Entry, Proof},
     quota::Quota,
 };
+use umbel_services::{
+    Services,
+    access::{self, ByteRate, Principal, Requester, Share},
+    audit::Journal,
+};
 
-pub(crate) use action::singular;
-pub(crate) use change::{About, Change};
-pub(crate) use stream::Streamed;
-
-use self::{action::Act, journal::Journal};
+use self::action::Act;
+pub(crate) use self::policies::policy_change;
+pub(crate) use self::{
+    action::singular,
+    change::{About, Change},
+    stream::Streamed,
+};
 use crate::{
-    auth::{self, Principal},
     limits::Limits,
-    port::Backend,
     problem::{Kind, Problem},
-    server::{
-        Origin,
-        layers::RequestId,
-        quota::{ByteRate, Requester, Share},
-    },
+    server::{Origin, layers::RequestId},
 };
 
 /// What the layer needs.
@@ -59,14 +60,14 @@ pub(crate) struct Audit {
 impl Audit {
     /// Keeps what cannot be written at once, until `stop` holds true.
     pub(crate) fn start(
-        backend: Arc<dyn Backend>,
+        services: Arc<Services>,
         limits: &Limits,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let reserves = limits.quotas.reserved_requests.saturating_mul(2);
         let slots = limits.requests_max.saturating_add(reserves);
         Arc::new(Self {
-            journal: Journal::start(backend, stop),
+            journal: Journal::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             rate: ByteRate::new(
                 Quota::AuditBytes,
@@ -117,7 +118,7 @@ pub(crate) async fn record(
     let asked = asked(&request);
     let before = act
         .resource(None)
-        .and_then(|(kind, name)| resource::look(audit.journal.backend(), kind, name));
+        .and_then(|(kind, name)| resource::look(audit.journal.services(), kind, name));
     // A task of its own: whoever hangs up after the request must not leave a change without an entry.
     let answered = tokio::spawn(async move {
         let _held = (permit, share);
@@ -127,7 +128,7 @@ pub(crate) async fn record(
             && let made = action::made(response)
             && let Some((kind, name)) = act.resource(made.as_deref())
         {
-            let after = resource::look(audit.journal.backend(), kind, name);
+            let after = resource::look(audit.journal.services(), kind, name);
             resource::tell(response, before.as_ref(), after.as_ref());
         }
         if let (Ok(response), Some(door)) = (&mut answer, act.door) {
@@ -229,12 +230,12 @@ fn asked(request: &Request) -> Entry {
     }
 }
 
-fn proof(by: &auth::Proof) -> Proof {
+fn proof(by: &access::Proof) -> Proof {
     match by {
-        auth::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
-        auth::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
-        auth::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
-        auth::Proof::Local => Proof::Local,
-        auth::Proof::Nothing => Proof::Nothing,
+        access::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
+        access::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
+        access::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
+        access::Proof::Local => Proof::Local,
+        access::Proof::Nothing => Proof::Nothing,
     }
 }

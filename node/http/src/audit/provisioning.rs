@@ -2,13 +2,13 @@
 
 use axum::response::Response;
 use serde_json::json;
+use umbel_services::{
+    certificates::{Door, REQUESTS},
+    provisioning::enrolment::Declined,
+};
 
 use super::Change;
-use crate::{
-    api::members,
-    enrolment::{Declined, Door, REQUESTS},
-    problem::Problem,
-};
+use crate::{api::members, problem::Problem};
 
 /// The door that a route is.
 pub(super) fn door(route: &str) -> Option<Door> {

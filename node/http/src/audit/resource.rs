@@ -5,12 +5,10 @@ use umbel_core::{
     catalog::{Kind, Name},
     json::Members,
 };
+use umbel_services::Services;
 
 use super::Change;
-use crate::{
-    api::{catalog::model::AnyResource, members},
-    port::Backend,
-};
+use crate::api::{catalog::model::AnyResource, members};
 
 /// A resource as somebody who may read it is shown it: without its secrets.
 pub(super) struct Seen {
@@ -19,12 +17,11 @@ pub(super) struct Seen {
 }
 
 /// The resource of this name now, if there is one.
-pub(super) fn look(backend: &dyn Backend, kind: Kind, name: &str) -> Option<Seen> {
+pub(super) fn look(services: &Services, kind: Kind, name: &str) -> Option<Seen> {
     let name = Name::parse(name).ok()?;
-    let mut found = None;
-    backend.catalog().read(&mut |catalog| {
-        found = catalog.get(kind, &name).cloned();
-    });
+    let found = services
+        .catalog
+        .read(|catalog| catalog.get(kind, &name).cloned());
     let found = found?;
     Some(Seen {
         revision: found.revision,

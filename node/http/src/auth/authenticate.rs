@@ -10,21 +10,18 @@ use axum::{
 };
 use tokio::time::Instant;
 use umbel_core::{ids::DeviceId, time::Timestamp};
-
-use super::{
-    Cookie, Denied, Entry, Guard, Principal, Proof, Secret,
-    rate_limit::{self, Left},
-    revalidation::Credential,
+use umbel_services::{
+    Services,
+    access::{self, Caller, Left, Pool, Principal, Proof, Requester, Share},
+    catalog::Refused,
+    identity::AccessControl,
+    users::{Denied, Secret},
 };
+
+use super::{Cookie, Entry, Guard, revalidation::Credential};
 use crate::{
-    aws::{Caller, Identify},
-    port::Backend,
     problem::{Kind, Problem},
-    server::{
-        Origin, Peer,
-        layers::is_local,
-        quota::{Pool, Requester, Share},
-    },
+    server::{Origin, Peer, layers::is_local},
 };
 
 /// What all our secrets begin with. What another program's secret says is not for us to judge.
@@ -121,7 +118,7 @@ async fn confirmed(
 
 /// Finds out who asks, and lets everybody pass: a wrong proof is refused where one is needed.
 pub(super) async fn recognise(
-    State((guard, backend)): State<(Guard, Arc<dyn Backend>)>,
+    State((guard, services)): State<(Guard, Arc<Services>)>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -156,7 +153,7 @@ pub(super) async fn recognise(
         },
     };
     if let Some(Ok(left) | Err((left, _))) = left {
-        left.tell(response.headers_mut());
+        super::rate_limit_headers::insert(left, response.headers_mut());
     }
     // A login or a logout has set it already.
     if let Some(secret) = due
@@ -164,7 +161,7 @@ pub(super) async fn recognise(
     {
         match guard.gatekeeper.rotate(secret.reveal()).await {
             Ok(fresh) => {
-                let cookie = Cookie::set(&fresh, backend.now());
+                let cookie = Cookie::set(&fresh, services.clock.wall());
                 let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
                 response.headers_mut().extend(cookie);
             },
@@ -188,7 +185,9 @@ pub(crate) async fn name_requester(State(guard): State<Guard>, mut request: Requ
 /// The edge counts requests by certificate. This counts them again by device, which may have many certificates.
 fn share_of_device(asker: &Asker, request: &Parts) -> Result<Share, Problem> {
     match request.extensions.get::<Arc<Pool>>() {
-        Some(slots) if asker.is_device() => slots.shares.take(&Requester::of(&asker.principal), 1),
+        Some(slots) if asker.is_device() => {
+            Ok(slots.shares.take(&Requester::of(&asker.principal), 1)?)
+        },
         Some(_) | None => Ok(Share::default()),
     }
 }
@@ -204,7 +203,7 @@ impl Guard {
             return Some(rates.take(&asker.principal.name, now));
         }
         let Origin(address) = request.extensions.get::<Origin>()?;
-        Some(rates.take(&rate_limit::of_address(*address), now))
+        Some(rates.take(&access::of_address(*address), now))
     }
 
     async fn who(&self, request: &Parts) -> Asker {
@@ -288,13 +287,13 @@ fn shows_secret(headers: &HeaderMap) -> bool {
     token(headers).is_some() || Cookie::read(headers).is_some()
 }
 
-pub(super) async fn by_certificate(devices: &dyn Identify, peer: &Peer) -> Asker {
+pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> Asker {
     let caller = match devices.identify(&peer.certificates).await {
         Ok(caller) => caller,
         Err(refused) => {
             // Not 401, which makes a device discard its certificate or register again.
             tracing::debug!(%refused, "a client certificate cannot be checked now");
-            return Asker::nobody(Some(crate::catalog::Refused::NoQuorum.into()));
+            return Asker::nobody(Some(Refused::NoQuorum.into()));
         },
     };
     let Some(caller) = caller else {

@@ -10,22 +10,24 @@ use axum::{
     response::Response,
 };
 use umbel_core::{
-    access::{Area, Reach, Selector, Verb},
+    access::{Area, Reach, Verb},
     catalog::Kind as Resource,
-    ids::{DeviceId, ShadowName},
-    policy::Action,
+};
+use umbel_services::{
+    Services,
+    access::{
+        Proof, Scope,
+        permissions::{is_at, is_itself, is_reached, own},
+    },
 };
 
 use super::{
-    Asker, Proof, Scope,
+    Asker,
     authenticate::token,
     routes::{self, Need},
-    scope::known,
 };
 use crate::{
-    api::shadows::model::CLASSIC,
     cursor,
-    port::Backend,
     problem::{Kind, Problem},
 };
 
@@ -34,7 +36,7 @@ const CSRF: &str = "x-csrf-token";
 
 /// Lets a request pass if whoever asks may do this, and tells the handler how far they reach.
 pub(super) async fn permit(
-    State(backend): State<Arc<dyn Backend>>,
+    State(services): State<Arc<Services>>,
     Extension(asker): Extension<Asker>,
     path: MatchedPath,
     segments: Result<RawPathParams, RawPathParamsRejection>,
@@ -101,7 +103,7 @@ pub(super) async fn permit(
                 let reach = asker.reach(area, verb)?;
                 if let Reach::Devices(devices) = &reach {
                     let may_be_new = route == ("put", "/api/v1/devices/{id}");
-                    is_reached(backend.as_ref(), devices, id, may_be_new).await?;
+                    is_reached(services.as_ref(), devices, id, may_be_new).await?;
                 }
                 reach
             }
@@ -109,7 +111,7 @@ pub(super) async fn permit(
     };
     request.extensions_mut().insert(Scope(reach));
     let rights = &asker.principal.rights;
-    Ok(cursor::protected(backend.as_ref(), rights, next.run(request)).await)
+    Ok(cursor::protected(services.as_ref(), rights, next.run(request)).await)
 }
 
 impl Asker {
@@ -189,79 +191,4 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     let differing = one.iter().zip(other).fold(0, |all, (a, b)| all | (a ^ b));
     one.len() == other.len() && std::hint::black_box(differing) == 0
-}
-
-/// A device does nothing with what is another's.
-fn is_itself(device: &crate::aws::Caller, id: &str) -> Result<(), Problem> {
-    if id == device.device.as_str() {
-        return Ok(());
-    }
-    let detail = "a device certificate gives access only to the resources of that device";
-    Err(Problem::new(Kind::Forbidden).with_detail(detail))
-}
-
-/// A device looks at its own record, and does with its shadows what its policy allows.
-fn own(
-    device: &crate::aws::Caller,
-    shadow: Option<&str>,
-    area: Area,
-    verb: Verb,
-) -> Result<(), Problem> {
-    let refused = |detail: &str| Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    let action = match (area, verb) {
-        (Area::Devices, Verb::Read) => return Ok(()),
-        (Area::Shadows, Verb::Read) if shadow.is_none() => Action::ListNamedShadowsForThing,
-        (Area::Shadows, Verb::Read) => Action::GetThingShadow,
-        (Area::Shadows, Verb::Write) => Action::UpdateThingShadow,
-        (Area::Shadows, Verb::Delete) => Action::DeleteThingShadow,
-        _ => {
-            return refused(
-                "a device certificate allows only reading the device's record and using its shadows",
-            );
-        },
-    };
-    let shadow = shadow.filter(|name| *name != CLASSIC);
-    // What is no name is refused by the handler, which says so.
-    let shadow = shadow.and_then(|name| ShadowName::parse(name).ok());
-    if device
-        .policy
-        .allows_shadow(action, &device.device, shadow.as_ref())
-    {
-        Ok(())
-    } else {
-        refused("the policy of this device does not allow this request")
-    }
-}
-
-/// Who is there for some devices is there for the sites where they are.
-fn is_at(reach: &Reach, verb: Verb, site: Option<&str>) -> Result<(), Problem> {
-    let may = match site {
-        Some(site) if !reach.has_site(Verb::Read, site) => {
-            return Err(Problem::not_found("site", site));
-        },
-        Some(site) => reach.has_site(verb, site),
-        // The list leaves out the others; a new site names itself where only the handler looks.
-        None => verb == Verb::Read || *reach == Reach::Everything,
-    };
-    if may {
-        return Ok(());
-    }
-    let detail = "with a device scope, you can change a site only by its path, and only if the scope includes all devices of that site";
-    Err(Problem::new(Kind::Forbidden).with_detail(detail))
-}
-
-/// A device that a right leaves out looks the same as one that is not there.
-async fn is_reached(
-    backend: &dyn Backend,
-    devices: &Selector,
-    id: &str,
-    may_be_new: bool,
-) -> Result<(), Problem> {
-    let hidden = || Problem::not_found("device", id);
-    let device = DeviceId::parse(id).map_err(|_no_id| hidden())?;
-    match backend.device(&device).await? {
-        Some(view) if devices.matches(&known(&view)) => Ok(()),
-        None if may_be_new => Ok(()),
-        Some(_) | None => Err(hidden()),
-    }
 }

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-
-use super::{NewSession, Secret};
 use umbel_core::time::Timestamp;
+use umbel_services::users::{NewSession, Secret};
 
 const SESSION: &str = "__Host-umbel";
 /// Behind it stands which login it is: a browser may begin several, one in each tab.

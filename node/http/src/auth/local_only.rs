@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use umbel_actors::ports::BoxFuture;
 use umbel_core::{access::Rights, catalog::Name};
-
-use super::{
-    Denied, Gatekeeper, Login, NewSession, PasswordChange, Principal, Proof, Session, SessionView,
+use umbel_services::{
+    access::{Principal, Proof},
+    users::{Denied, Gatekeeper, Login, NewSession, PasswordChange, Session, SessionView},
 };
-use crate::port::BoxFuture;
 
 /// See the module.
 pub struct Strangers {

@@ -9,40 +9,25 @@
 mod authenticate;
 mod authorize;
 mod cookie;
-mod gatekeeper;
 mod local_only;
-mod oidc;
-mod principal;
-mod rate_limit;
+mod rate_limit_headers;
 mod revalidation;
 mod routes;
-mod scope;
-mod stream_access;
 
 use std::sync::Arc;
 
 use axum::{Router, middleware};
+use umbel_services::{Services, access::Rates, identity::AccessControl, users::Gatekeeper};
 
-pub use gatekeeper::{
-    Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange, Secret, Session, SessionView,
+pub use self::local_only::Strangers;
+pub(crate) use self::{
+    authenticate::{Asker, name_requester},
+    cookie::{Cookie, LoginCookie, is_own},
 };
-pub use local_only::Strangers;
-pub use oidc::{Authorization, Callback};
-pub use principal::{Principal, Proof};
-
-pub(crate) use authenticate::{Asker, name_requester};
-pub(crate) use cookie::{Cookie, LoginCookie, is_own};
-pub(crate) use scope::Scope;
-pub(crate) use stream_access::Reader;
-
 use crate::{
     audit::{self, Audit},
-    aws::Identify,
-    port::Backend,
     server::Role,
 };
-
-pub(crate) use rate_limit::{Rates, of_address};
 
 /// What a listener asks of those who come in.
 #[derive(Clone)]
@@ -58,7 +43,7 @@ enum Entry {
     Plain,
     /// Over TLS, and with a proof. Devices have their certificates.
     Secure {
-        devices: Arc<dyn Identify>,
+        devices: Arc<AccessControl>,
         rates: Arc<Rates>,
     },
 }
@@ -73,7 +58,7 @@ impl Guard {
     /// For a listener with TLS, where `devices` tells whose a client certificate is. Each caller may ask so often in a minute.
     pub fn secure(
         gatekeeper: Arc<dyn Gatekeeper>,
-        devices: Arc<dyn Identify>,
+        devices: Arc<AccessControl>,
         requests_per_minute: u32,
     ) -> Self {
         let rates = Arc::new(Rates::new(requests_per_minute));
@@ -99,9 +84,9 @@ impl Guard {
         &self,
         router: Router<S>,
         audit: Arc<Audit>,
-        backend: Arc<dyn Backend>,
+        services: Arc<Services>,
     ) -> Router<S> {
-        let state = (self.clone(), backend);
+        let state = (self.clone(), services);
         router
             .route_layer(middleware::from_fn_with_state(audit, audit::record))
             .route_layer(middleware::from_fn_with_state(
@@ -116,11 +101,11 @@ impl Guard {
         self,
         router: Router<S>,
         audit: Arc<Audit>,
-        backend: Arc<dyn Backend>,
+        services: Arc<Services>,
     ) -> Router<S> {
-        let clock = Arc::clone(&backend);
+        let clock = Arc::clone(&services);
         let recognise = middleware::from_fn_with_state((self, clock), authenticate::recognise);
-        let permit = middleware::from_fn_with_state(backend, authorize::permit);
+        let permit = middleware::from_fn_with_state(services, authorize::permit);
         let record = middleware::from_fn_with_state(audit, audit::record);
         router
             .route_layer(permit)

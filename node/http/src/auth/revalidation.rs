@@ -15,12 +15,17 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
+use umbel_services::{
+    access::{Principal, Proof},
+    identity::AccessControl,
+    users::{Denied, Gatekeeper, Secret},
+};
 
 use super::{
-    Asker, Denied, Entry, Gatekeeper, Guard, Principal, Proof, Secret,
+    Asker, Entry, Guard,
     authenticate::{by_certificate, token},
 };
-use crate::{aws::Identify, problem::Problem, server::Peer};
+use crate::{problem::Problem, server::Peer};
 
 /// Credentials also expire, and nothing announces a change of certificates.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -38,7 +43,7 @@ enum Shown {
     Token(Secret),
     /// Not the secret, because a session stays valid when its secret rotates.
     Session(Principal),
-    Certificate(Arc<dyn Identify>, Peer),
+    Certificate(Arc<AccessControl>, Peer),
 }
 
 impl Credential {

@@ -11,32 +11,30 @@ use axum::{
 };
 use tokio::time::Instant;
 use umbel_core::access::{Area, Escalation, Reach, Verb};
+use umbel_services::{
+    Services,
+    access::{Grantor, Principal, Rates, Scope, of_address},
+    devices::arn::arn,
+    users::{Denied, Gatekeeper},
+};
 
 use super::{
     error::{AwsError, Exception},
-    names::arn,
     signature::{self, Signature},
 };
-use crate::{
-    auth::{Denied, Gatekeeper, Principal, Rates, Scope, of_address},
-    cursor,
-    grants::Grantor,
-    port::Backend,
-    problem::Problem,
-    server::Origin,
-};
+use crate::{cursor, problem::Problem, server::Origin};
 
 /// What tells who asks.
 pub(super) struct Door {
     pub(super) gatekeeper: Arc<dyn Gatekeeper>,
     pub(super) rates: Rates,
-    pub(super) backend: Arc<dyn Backend>,
+    pub(super) services: Arc<Services>,
 }
 
 /// What every handler needs.
 #[derive(Clone)]
 pub(super) struct Call {
-    pub(super) backend: Arc<dyn Backend>,
+    pub(super) services: Arc<Services>,
     /// Who signed.
     pub(super) principal: Principal,
     /// The region that their client was set up for: names in answers have it.
@@ -61,7 +59,7 @@ impl Call {
     }
 
     pub(super) fn grantor(&self) -> Grantor<'_> {
-        Grantor::new(self.backend.as_ref(), &self.principal.rights)
+        Grantor::new(&self.services, &self.principal.rights)
     }
 
     /// How far they reach with this; an error if they do not at all.
@@ -104,7 +102,7 @@ pub(super) async fn recognise(
         matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_jobs_data);
     let is_of_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
-    let mut response = cursor::protected(door.backend.as_ref(), &rights, next.run(request)).await;
+    let mut response = cursor::protected(&door.services, &rights, next.run(request)).await;
     let problem = response.extensions_mut().remove::<Problem>();
     let failure = response.extensions_mut().remove::<AwsError>();
     let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {
@@ -131,7 +129,7 @@ impl Door {
         let signature = Signature::read(&request.headers).map_err(wrong)?;
         let signature = signature.ok_or_else(unsigned)?;
         signature
-            .check(request, self.backend.now())
+            .check(request, self.services.clock.wall())
             .map_err(wrong)?;
         let confirmed = self.gatekeeper.confirm().await;
         let proven = match confirmed.and_then(|()| self.proven(&signature, request, body)) {
@@ -166,7 +164,7 @@ impl Door {
         };
         self.count(&principal.name)?;
         Ok(Call {
-            backend: Arc::clone(&self.backend),
+            services: Arc::clone(&self.services),
             principal,
             region: Arc::from(signature.region),
             is_for_jobs_data: signature.is_for_jobs_data,

@@ -13,16 +13,22 @@ use umbel_core::{
     json::{Json, Members, write_value},
     time::Timestamp,
 };
+use umbel_services::{
+    catalog::Refused,
+    devices::{
+        arn::{THING_GROUP, THING_TYPE, resource_id},
+        registry_events::change_catalog,
+    },
+    json::said,
+};
 
 use super::{
     call::Call,
     error::{AwsError, Exception},
     input::Parameters,
-    names::id,
     pagination::{after, limit, page},
-    registry_events::change_catalog,
 };
-use crate::{catalog::Refused, cursor};
+use crate::cursor;
 
 /// A resource with its name.
 pub(super) type Named = (Name, Arc<Resource>);
@@ -39,12 +45,12 @@ pub(super) struct Sort {
 
 pub(super) const GROUPS: Sort = Sort {
     kind: Kind::Group,
-    word: "thinggroup",
+    word: THING_GROUP,
     title: "Thing group",
 };
 pub(super) const TYPES: Sort = Sort {
     kind: Kind::Type,
-    word: "thingtype",
+    word: THING_TYPE,
     title: "Thing type",
 };
 pub(super) const POLICIES: Sort = Sort {
@@ -90,7 +96,7 @@ impl Sort {
 
     /// It is the same for the next one of this name.
     pub(super) fn id(self, name: &Name) -> String {
-        id(&format!("{}/{name}", self.word))
+        resource_id(self.word, name)
     }
 
     /// The resource of this name, if there is one.
@@ -201,7 +207,7 @@ impl Sort {
 
     /// When the first revision was made that is still kept.
     pub(super) fn made_at(self, call: &Call, name: &Name, now: &Resource) -> Timestamp {
-        let older = call.backend.catalog().older(self.kind, name);
+        let older = call.services.catalog.older(self.kind, name);
         let older = older.ok().flatten().unwrap_or_default();
         older.last().unwrap_or(now).changed_at
     }
@@ -261,26 +267,19 @@ impl Sort {
 
 async fn carry_out(call: &Call, wish: Change) -> Result<u64, Refused> {
     call.grantor().check(Grant::Change(&wish))?;
-    let prepared = call.backend.catalog().prepare(wish).await?;
-    let changed = change_catalog(call.backend.as_ref(), prepared.change).await?;
+    let prepared = call.services.catalog.prepare(wish).await?;
+    let changed = change_catalog(&call.services, prepared.change).await?;
     Ok(changed.revision())
 }
 
 /// Looks something up in the catalog.
 pub(super) fn read<T: Default>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
-    let mut found = T::default();
-    let catalog = call.backend.catalog();
-    catalog.read(&mut |catalog| found = look(catalog));
-    found
+    let catalog = &call.services.catalog;
+    catalog.read(|catalog| look(catalog))
 }
 
 pub(super) fn named(text: &str) -> Result<Name, AwsError> {
     Name::parse(text).map_err(|error| AwsError::invalid(format!("{text}: {error}")))
-}
-
-/// What a resource says.
-pub(super) fn said(resource: &Resource) -> Members {
-    members(&resource.spec).unwrap_or_default()
 }
 
 /// A spec without its tags and policies, which AWS does not count as part of a resource.
@@ -293,11 +292,6 @@ pub(super) fn untagged(spec: &str) -> Members {
 /// The same as JSON.
 pub(super) fn value(resource: &Resource) -> Value {
     Json::Object(said(resource)).into()
-}
-
-/// One member of it; null if it is not there.
-pub(super) fn member(said: &Members, name: &str) -> Value {
-    said.get(name).cloned().map_or(Value::Null, Value::from)
 }
 
 /// What is said, as the catalog writes it: members without a value are left out.

@@ -13,15 +13,15 @@ use serde::Serialize;
 use serde_json::json;
 use umbel_core::policy::{Action, client_may_publish};
 use umbel_mqtt::broker::Kick;
+use umbel_services::{access::Caller, clients::Client};
 
 use super::{
     Plane,
-    caller::Caller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
     publish,
 };
-use crate::{api::clients::model::Client, cursor, server::layers::RequestId};
+use crate::{cursor, server::layers::RequestId};
 
 const SUBSCRIPTIONS_PAGE: RangeInclusive<u64> = 1..=200;
 const SUBSCRIPTIONS_PAGE_DEFAULT: u64 = 20;
@@ -103,7 +103,12 @@ pub(super) async fn get(
     let client = input::client(&client)?;
     caller.need(Action::GetConnection, client.as_str())?;
     let with_socket = parameters.flag("includeSocketInformation")?;
-    let found = plane.backend.client(&client).await?.ok_or_else(unknown)?;
+    let found = plane
+        .services
+        .clients
+        .get(&client)
+        .await?
+        .ok_or_else(unknown)?;
     Ok(Json(Connection::new(found, with_socket)).into_response())
 }
 
@@ -119,7 +124,7 @@ pub(super) async fn delete(
         clean_session: parameters.flag("cleanSession")?,
         prevent_will: parameters.flag("preventWillMessage")?,
     };
-    if !plane.backend.kick(&client, how).await {
+    if !plane.services.clients.kick(&client, how).await {
         return Err(unknown());
     }
     Ok(Json(json!({})).into_response())
@@ -137,7 +142,8 @@ pub(super) async fn subscriptions(
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
     let all = plane
-        .backend
+        .services
+        .clients
         .subscriptions(&client)
         .await
         .ok_or_else(unknown)?;
@@ -183,7 +189,7 @@ pub(super) async fn send(
     }
     parameters.number("timeout", CONFIRMATION_DEFAULT, CONFIRMATION)?;
     let is_confirmed = parameters.flag("confirmation")?;
-    let now = plane.backend.shared_now();
+    let now = plane.services.clock.shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
     if is_confirmed {
         // Better refused than confirmed without knowing.
@@ -191,7 +197,7 @@ pub(super) async fn send(
             "confirmation is not supported by this server",
         ));
     }
-    if plane.backend.send_direct(&client, message).await {
+    if plane.services.clients.send_direct(&client, message).await {
         Ok(publish::accepted(&request))
     } else {
         Err(unknown())

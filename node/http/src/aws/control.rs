@@ -10,6 +10,7 @@ use axum::{
     routing::{any, get, post, put},
 };
 use tokio::sync::watch;
+use umbel_services::{Services, access::Rates, users::Gatekeeper};
 
 use super::{
     call::{Call, Door},
@@ -18,9 +19,7 @@ use super::{
 };
 use crate::{
     audit::{self, Audit},
-    auth::{Gatekeeper, Rates},
     limits::Limits,
-    port::Backend,
 };
 
 /// What the audit log says of calls that change something, or are refused: the route, what it is about, what is done.
@@ -136,12 +135,12 @@ pub struct Control {
 }
 
 impl Control {
-    pub(super) fn router(self, backend: Arc<dyn Backend>, limits: &Limits) -> Router {
-        let audit = Audit::start(Arc::clone(&backend), limits, self.stop);
+    pub(super) fn router(self, services: Arc<Services>, limits: &Limits) -> Router {
+        let audit = Audit::start(Arc::clone(&services), limits, self.stop);
         let door = Arc::new(Door {
             gatekeeper: self.gatekeeper,
             rates: Rates::new(self.requests_per_minute),
-            backend,
+            services,
         });
         Router::new()
             .route("/endpoint", get(super::endpoint::describe))

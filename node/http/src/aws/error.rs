@@ -9,6 +9,7 @@ use serde::Serialize;
 use umbel_actors::Refused;
 use umbel_core::execution::{Code, Rejection};
 use umbel_mqtt::broker::{PublishRefused, RetainedUnavailable};
+use umbel_services::{access::PolicyDenied, error::ServiceError};
 
 use crate::problem::{Kind, Problem};
 
@@ -358,6 +359,18 @@ impl From<Problem> for AwsError {
             exception,
             problem.detail.unwrap_or_else(|| title.to_owned()),
         )
+    }
+}
+
+impl From<ServiceError> for AwsError {
+    fn from(error: ServiceError) -> Self {
+        Problem::from(error).into()
+    }
+}
+
+impl From<PolicyDenied> for AwsError {
+    fn from(_: PolicyDenied) -> Self {
+        Self::new(Exception::Forbidden, "Forbidden")
     }
 }
 

@@ -13,6 +13,7 @@ use umbel_core::{
     access,
     catalog::{EVENTS_SETTING, EventType, Rejected, Verb},
 };
+use umbel_services::catalog::Refused;
 
 use super::{
     AwsError,
@@ -20,7 +21,6 @@ use super::{
     catalog::{SETTINGS, named, read},
     wire::{answer, shape},
 };
-use crate::catalog::Refused;
 
 /// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
 const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];

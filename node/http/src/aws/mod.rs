@@ -12,17 +12,17 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{any, get, post},
 };
-use rustls::pki_types::CertificateDer;
-use umbel_actors::Refused;
+use umbel_services::{Services, identity::AccessControl};
 
+pub use self::control::Control;
+use self::error::Exception;
+pub(crate) use self::{control::ACTS, error::AwsError};
 use crate::{
     limits::Limits,
-    port::{Backend, BoxFuture},
     server::{Peer, Role, layers},
 };
 
 mod call;
-mod caller;
 mod catalog;
 mod certificates;
 mod connections;
@@ -38,7 +38,6 @@ mod pagination;
 mod policies;
 mod provisioning;
 mod publish;
-pub(crate) mod registry_events;
 mod retained;
 mod rollouts;
 mod shadows;
@@ -48,48 +47,26 @@ mod thing_types;
 mod things;
 mod wire;
 
-pub use caller::Caller;
-pub(crate) use control::ACTS;
-pub use control::Control;
-pub(crate) use error::AwsError;
-
-use error::Exception;
-
-/// Tells who a client certificate speaks for.
-pub trait Identify: Send + Sync + 'static {
-    /// The caller, `None` if its certificate is no longer good or its device is not admitted; asked for every request. The
-    /// chain, leaf first, was verified when its TLS session began.
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>>;
-}
-
 /// What handlers need.
 #[derive(Clone)]
 struct Plane {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
 }
 
 /// The data plane as a router, for whoever shows a certificate that `identify` knows; and the control plane, if there is to be
 /// one.
-pub fn aws_router(
-    backend: Arc<dyn Backend>,
-    identify: Arc<dyn Identify>,
-    control: Option<Control>,
-    limits: &Limits,
-) -> Router {
+pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Limits) -> Router {
     let plane = Plane {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
     };
-    let authenticate = middleware::from_fn_with_state(identify, authenticate);
+    let authenticate = middleware::from_fn_with_state(Arc::clone(&services.identity), authenticate);
     let jobs = any(rollouts::jobs_data::by_certificate)
         .layer(authenticate.clone())
         .with_state(plane.clone());
     let jobs_and_control = match control {
         Some(control) => {
             control
-                .router(backend, limits)
+                .router(services, limits)
                 .route_layer(middleware::from_fn_with_state(
                     jobs,
                     rollouts::jobs_data::divert,
@@ -139,7 +116,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
 
 /// Puts the [`Caller`] where handlers find it.
 async fn authenticate(
-    State(identify): State<Arc<dyn Identify>>,
+    State(identify): State<Arc<AccessControl>>,
     peer: Option<Extension<Peer>>,
     mut request: Request,
     next: Next,

@@ -14,10 +14,10 @@ use umbel_core::{
     message::{Message, Qos},
     time::Timestamp,
 };
+use umbel_services::access::Caller;
 
 use super::{
     Plane,
-    caller::Caller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
 };
@@ -41,7 +41,7 @@ pub(super) async fn publish(
         _ => Qos::AtLeastOnce,
     };
     let draft = message(
-        plane.backend.shared_now(),
+        plane.services.clock.shared(),
         topic,
         &headers,
         &parameters,
@@ -52,7 +52,7 @@ pub(super) async fn publish(
         retain,
         ..draft
     };
-    plane.backend.publish_as(message, &caller).await?;
+    plane.services.clients.publish_as(message, &caller).await?;
     Ok(accepted(&request))
 }
 

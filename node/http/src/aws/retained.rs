@@ -11,10 +11,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use umbel_core::{message::Message, policy::Action};
+use umbel_services::access::Caller;
 
 use super::{
     Plane,
-    caller::Caller,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -62,7 +62,7 @@ pub(super) async fn get(
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     caller.need(Action::GetRetainedMessage, &topic)?;
-    let found = plane.backend.retained(&topic).await?;
+    let found = plane.services.broker.retained_get(&topic).await?;
     let message = found.ok_or_else(|| {
         AwsError::not_found(format!("No retained message exists for topic: '{topic}'"))
     })?;
@@ -85,8 +85,9 @@ pub(super) async fn list(
     let limit = parameters.number("maxResults", PAGE_DEFAULT, PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let page = plane
-        .backend
-        .retained_list(parameters.next_token()?, limit)
+        .services
+        .broker
+        .retained_list(parameters.next_token()?.as_deref(), limit)
         .await?;
     let retained_topics = page
         .messages

@@ -15,10 +15,10 @@ use umbel_core::{
     policy::Action,
     shadow::{self, Origin, Reply, ShadowKind, Verb},
 };
+use umbel_services::access::Caller;
 
 use super::{
     Plane,
-    caller::Caller,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -90,10 +90,14 @@ pub(super) async fn list_named(
         .transpose()
         .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
     let limit = usize::try_from(limit).unwrap_or_default();
-    let page = plane.backend.list_named(&thing, after, limit).await?;
+    let page = plane
+        .services
+        .devices
+        .named_shadows(&thing, after, limit)
+        .await?;
     let names = Names {
         results: page.names.into_iter().map(String::from).collect(),
-        timestamp: plane.backend.now().seconds(),
+        timestamp: plane.services.clock.wall().seconds(),
         next_token: page.next.map(|name| cursor::encode(name.as_str())),
     };
     Ok(Json(names).into_response())
@@ -112,7 +116,7 @@ async fn ask(
         payload,
         origin: Origin::Http,
     };
-    match plane.backend.shadow(thing, request).await? {
+    match plane.services.devices.shadow(thing, request).await? {
         Reply::Accepted(document) => {
             let json = HeaderValue::from_static("application/json");
             Ok(([(header::CONTENT_TYPE, json)], document).into_response())

@@ -11,14 +11,15 @@ use umbel_core::{
     access,
     catalog::{DeviceType, Name, Resource, Verb},
 };
+use umbel_services::json::{both, member, said};
 
 use super::{
     call::Call,
-    catalog::{TYPES, member, named, said},
+    catalog::{TYPES, named},
     error::AwsError,
     input::{Parameters, Segment},
     tags::{Tag, entries},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 
 /// What calls say of a type.
@@ -139,7 +140,7 @@ async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
             device_type: Some(name.to_string()),
             ..Filter::default()
         };
-        let page = call.backend.devices(filter, after, 1).await?;
+        let page = call.services.devices.list(filter, after, 1).await?;
         // A page may be empty and still have a next one.
         match page.next {
             _ if !page.devices.is_empty() => return Ok(true),

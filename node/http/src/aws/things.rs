@@ -17,20 +17,23 @@ use umbel_core::{
     json::Members,
     query::Query,
 };
+use umbel_services::{
+    access::Scope,
+    devices::arn::{arn, thing_id},
+    json::both,
+};
 
 use super::{
     call::Call,
     certificates::principals,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
-    names::{arn, thing_id},
     pagination::{after, limit},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 use crate::{
     api::{devices::model::Registration, members},
     audit::{About, Change},
-    auth::Scope,
     cursor,
 };
 
@@ -113,7 +116,7 @@ pub(super) async fn create(
     let nothing = Attributes::default();
     let patch = said.patch(&nothing);
     let wanted = patched(&nothing, &patch)?;
-    let known = call.backend.device(&thing).await?;
+    let known = call.services.devices.get(&thing).await?;
     if known.as_ref().is_some_and(|device| !scope.has(device)) {
         return Err(unknown(&thing));
     }
@@ -131,7 +134,7 @@ pub(super) async fn create(
     if known.is_none() {
         admitted(&call, &nothing, &wanted)?;
     }
-    let (device, change) = match call.backend.create_device(&thing, patch).await {
+    let (device, change) = match call.services.devices.create(&thing, patch).await {
         Ok(device) => (device, Change::created(&described(&wanted))),
         Err(EditError::Exists) => {
             let device = found(&call, &scope, &thing).await?;
@@ -200,7 +203,7 @@ pub(super) async fn edit(
         admitted(call, now, &next)?;
         call.grantor().record(thing, Some(&device), &next).await?;
         // What was judged is what is changed.
-        let changed = call.backend.patch_device(thing, patch, Some(revision));
+        let changed = call.services.devices.patch(thing, patch, Some(revision));
         match changed.await {
             Ok(_) => {
                 let change = Change::replaced(Some(&described(now)), &described(&next));
@@ -216,7 +219,7 @@ pub(super) async fn edit(
 
 /// Refuses what the catalog has closed to things.
 fn admitted(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
-    let admitted = call.backend.catalog().admits(now, next);
+    let admitted = call.services.catalog.admits(now, next);
     admitted.map_err(|fault| AwsError::invalid(fault.detail))
 }
 
@@ -230,7 +233,7 @@ pub(super) async fn delete(
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
     let gone = |change| Ok((Extension(change), answer(json!({}))).into_response());
-    let device = call.backend.device(&thing).await?;
+    let device = call.services.devices.get(&thing).await?;
     let Some(device) = device.filter(|device| scope.has(device)) else {
         return gone(Change::Nothing);
     };
@@ -241,7 +244,7 @@ pub(super) async fn delete(
             format!("Cannot delete {thing}: a certificate is attached to it. Detach it first");
         return Err(AwsError::invalid(why));
     }
-    match call.backend.delete_device(&thing, revision).await {
+    match call.services.devices.delete(&thing, revision).await {
         Ok(()) => gone(Change::deleted(&described(&device.record.attributes))),
         Err(EditError::NotFound) => gone(Change::Nothing),
         Err(error) => Err(refused(error, &thing)),
@@ -259,7 +262,7 @@ pub(super) async fn list(call: Call, parameters: Parameters) -> Result<Response,
         query: wanted.as_ref().and_then(Wanted::query),
         ..Filter::default()
     });
-    let page = call.backend.devices(filter, after, limit).await?;
+    let page = call.services.devices.list(filter, after, limit).await?;
     let things = page.devices.iter().filter(|device| {
         scope.has(device) && wanted.as_ref().is_none_or(|wanted| wanted.is(device))
     });
@@ -336,7 +339,7 @@ pub(super) async fn found(
     scope: &Scope,
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
-    let device = call.backend.device(thing).await?;
+    let device = call.services.devices.get(thing).await?;
     let device = device.filter(|device| scope.has(device));
     device.ok_or_else(|| unknown(thing))
 }

@@ -53,14 +53,6 @@ pub(super) fn answer(mut body: Value) -> Response {
     Json(body).into_response()
 }
 
-/// The members of two objects.
-pub(super) fn both(mut one: Value, other: Value) -> Value {
-    if let (Value::Object(one), Value::Object(other)) = (&mut one, other) {
-        one.extend(other);
-    }
-    one
-}
-
 /// Takes members without a value away.
 pub(super) fn strip(value: &mut Value) {
     match value {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use axum::{Json, extract::State, http::HeaderMap};
 use serde_json::{Value, json};
+use umbel_services::cameras::NoSecret;
 
-use super::{NoSecret, Port};
+use super::Port;
 use crate::{
     api::Segments,
     problem::{Kind, Problem},
@@ -21,8 +22,8 @@ pub(super) async fn configuration(
     Segments(id): Segments<String>,
     headers: HeaderMap,
 ) -> Result<Json<Value>, Problem> {
-    let id = port.admit(&id).await?;
-    let (address, settings) = (port.address(&headers)?, &port.settings);
+    let id = port.cameras.admit(&id).await?;
+    let (address, settings) = (port.address(&headers)?, &port.cameras.settings);
     let host = without_port(address).trim_matches(['[', ']']);
     let topic = |kind: &str| format!("prod/device/{kind}/hive-cam/{id}");
     Ok(Json(json!({
@@ -51,8 +52,8 @@ pub(super) async fn certificate(
     State(port): State<Arc<Port>>,
     Segments(id): Segments<String>,
 ) -> Result<Json<Value>, Problem> {
-    let camera = port.admit(&id).await?;
-    let given = port.secrets.credentials().await.map_err(|why| {
+    let camera = port.cameras.admit(&id).await?;
+    let given = port.cameras.secrets.credentials().await.map_err(|why| {
         tracing::warn!(%camera, ?why, "cannot give the camera a certificate");
         match why {
             NoSecret::Missing(why) => Problem::new(Kind::NotFound).with_detail(why),

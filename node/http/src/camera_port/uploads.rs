@@ -16,12 +16,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use umbel_core::camera::{self, Category};
+use umbel_services::cameras::{About, Ticket};
 
 use super::{
     Port,
-    ingest::{About, BesideFile, Failure, SILENCE_MAX, chunks},
+    body::{BesideFile, Failure, SILENCE_MAX, chunks},
     metrics,
-    ticket::Ticket,
 };
 use crate::{
     api::Segments,
@@ -103,12 +103,12 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
         format!("?event={}", layers::segment(event))
     });
     let camera = match said(SOURCE) {
-        Some(id) => port.admit(id).await?.as_str().to_owned(),
+        Some(id) => port.cameras.admit(id).await?.as_str().to_owned(),
         None => UNKNOWN.to_owned(),
     };
     let chance = rand::generate::<[u8; 4]>(&SystemRandom::new());
     let chance = chance.map_err(|_unspecified| Problem::new(Kind::Internal))?;
-    let (key, now) = (port.upload_key().await?, port.backend.shared_now());
+    let (key, now) = (port.cameras.upload_key().await?, port.cameras.now());
     let ticket = Ticket::issue(
         &key,
         [&camera, category, name],
@@ -151,7 +151,7 @@ async fn put_once(
 ) -> Result<(), Problem> {
     let (ticket, source, name) = redeem(port, path).await?;
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
-    let (key, used) = (format!("upload/{ticket}"), port.secrets.used()?);
+    let (key, used) = (format!("upload/{ticket}"), port.cameras.secrets.used()?);
     let claim = Claim::of(port, &key);
     // Not 409, which senders take for a refusal for good: the first try may hang, and end with nothing.
     let _claim = claim.ok_or_else(|| {
@@ -168,12 +168,12 @@ async fn put_once(
             "the header `x-amz-meta-sourceId` must name the camera",
         ));
     }
-    let camera = port.admit(&camera).await?;
+    let camera = port.cameras.admit(&camera).await?;
     let activity = text(headers, ACTIVITY).or_else(|| ticket.activity().map(str::to_owned));
     let about = About::new(camera, event, activity, name, &ticket)?;
     let _slot = port.slot(headers)?;
     let file = port.receive(chunks(body)).await?;
-    port.store(&about, file).await?;
+    port.cameras.store(&about, file).await?;
     let noted = used.swap(&key, None, String::new(), ticket.ends_at()).await;
     if let Err(why) = noted {
         // The file is there, and the same again would be a double.
@@ -190,9 +190,9 @@ async fn redeem<'a>(port: &Port, path: &'a str) -> Result<(Ticket, &'a str, &'a 
     let ticket = Ticket::parse(ticket).ok_or_else(foreign)?;
     category(Some(kind))?;
     file_name(name)?;
-    let why = if !ticket.is_for(&port.upload_key().await?, [camera, kind, name]) {
+    let why = if !ticket.is_for(&port.cameras.upload_key().await?, [camera, kind, name]) {
         "this URL was not issued by POST /fileservice/presignedUploadUrl"
-    } else if ticket.ends_at() <= port.backend.shared_now() {
+    } else if ticket.ends_at() <= port.cameras.now() {
         "this upload URL is older than 15 minutes: request a new one"
     } else {
         return Ok((ticket, camera, name));
@@ -264,11 +264,11 @@ async fn store_form(
     let event = text(headers, EVENT).or_else(|| field("eventId"));
     let activity = text(headers, ACTIVITY).or_else(|| field("activityType"));
     let (camera, now) = (
-        port.admit(&camera).await?,
-        port.backend.shared_now().millis(),
+        port.cameras.admit(&camera).await?,
+        port.cameras.now().millis(),
     );
     let about = About::new(camera, event, activity, name, &now)?;
-    port.store(&about, file).await?;
+    port.cameras.store(&about, file).await?;
     Ok(about)
 }
 

@@ -26,18 +26,16 @@ use futures_util::FutureExt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::{Instant, timeout};
 use umbel_core::quota::Quota;
+use umbel_services::access::{Permit, Pool, Requester, Shares};
 
-use super::{
-    Role, Seat,
-    quota::{Permit, Pool, Requester, Shares},
-    streamed_body,
-};
+use super::{Role, Seat, streamed_body};
 use crate::{
     api::Dialect,
     aws::{AwsError, unknown_operation},
     limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
+    server::requester,
 };
 
 const REQUEST_ID: &str = "x-request-id";
@@ -203,7 +201,7 @@ impl Edge {
         }
         let is_tls = matches!(self.role, Role::SecureApi | Role::Aws);
         let caller = parts.extensions.remove::<Requester>();
-        let caller = caller.unwrap_or_else(|| Requester::of_connection(parts, is_tls));
+        let caller = caller.unwrap_or_else(|| requester::of_connection(parts, is_tls));
         if let (Some(seat), Some(name)) = (parts.extensions.get::<Seat>(), &caller.name) {
             seat.assign(name);
         }
@@ -211,7 +209,7 @@ impl Edge {
         // A change that outlives its connection keeps the share.
         parts.extensions.insert(share.clone());
         parts.extensions.insert(Arc::clone(&self.slots));
-        self.slots.take_with(share, &caller, 1).map(Some)
+        Ok(Some(self.slots.take_with(share, &caller, 1)?))
     }
 
     async fn read(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {

@@ -3,6 +3,8 @@
 //! HTTP/1.1 only. HTTP/2 would bring its own class of attacks (rapid reset, CONTINUATION floods) and nothing
 //! that an AWS client, Prometheus or `curl` on a plain port would use.
 
+pub(crate) mod requester;
+
 use std::{
     convert::Infallible,
     io,
@@ -32,18 +34,16 @@ use tokio_rustls::LazyConfigAcceptor;
 use tower::ServiceExt;
 use umbel_core::quota::Quota;
 use umbel_pki::ServerTls;
+use umbel_services::access::of_address;
 
-use crate::{auth::of_address, limits::Limits, metrics as names};
+pub(crate) use self::connections::Seat;
+use self::{connections::Seats, write_timeout::Patience};
+use crate::{limits::Limits, metrics as names};
 
 mod connections;
 pub(crate) mod layers;
-pub(crate) mod quota;
 mod streamed_body;
 mod write_timeout;
-
-pub(crate) use connections::Seat;
-use connections::Seats;
-use write_timeout::Patience;
 
 /// What AWS clients ask for on a port that also speaks MQTT, and plain HTTP.
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];

@@ -7,7 +7,9 @@ use umbel_core::{
     policy::{Action, Compiled},
 };
 
-use super::error::{AwsError, Exception};
+/// The device's policy does not allow the request.
+#[derive(Clone, Copy, Debug)]
+pub struct PolicyDenied;
 
 /// Who calls.
 #[derive(Clone)]
@@ -22,30 +24,30 @@ pub struct Caller {
 
 impl Caller {
     /// Passes, or is the error to answer.
-    pub(super) fn need(&self, action: Action, resource: &str) -> Result<(), AwsError> {
+    pub fn need(&self, action: Action, resource: &str) -> Result<(), PolicyDenied> {
         self.granted(self.policy.allows(action, resource))
     }
 
     /// The same for a shadow.
-    pub(super) fn need_shadow(
+    pub fn need_shadow(
         &self,
         action: Action,
         thing: &DeviceId,
         shadow: Option<&ShadowName>,
-    ) -> Result<(), AwsError> {
+    ) -> Result<(), PolicyDenied> {
         self.granted(self.policy.allows_shadow(action, thing, shadow))
     }
 
     /// The same for a publication, which has rules that no policy lifts.
-    pub(super) fn need_publish(&self, topic: &str, retain: bool) -> Result<(), AwsError> {
+    pub fn need_publish(&self, topic: &str, retain: bool) -> Result<(), PolicyDenied> {
         self.granted(self.policy.may_publish(topic, retain))
     }
 
-    fn granted(&self, is_granted: bool) -> Result<(), AwsError> {
+    fn granted(&self, is_granted: bool) -> Result<(), PolicyDenied> {
         if is_granted {
             return Ok(());
         }
         tracing::debug!(principal = %self.principal, "forbidden");
-        Err(AwsError::new(Exception::Forbidden, "Forbidden"))
+        Err(PolicyDenied)
     }
 }

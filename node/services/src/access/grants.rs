@@ -16,36 +16,34 @@ use umbel_core::{
 };
 
 use crate::{
-    port::Backend,
-    problem::{Kind, Problem},
+    Services,
+    error::{Kind, ServiceError},
 };
 
 /// A caller whose grants are checked.
 #[derive(Clone, Copy)]
-pub(crate) struct Grantor<'a> {
-    backend: &'a dyn Backend,
+pub struct Grantor<'a> {
+    services: &'a Services,
     rights: &'a Rights,
 }
 
 impl<'a> Grantor<'a> {
-    pub(crate) const fn new(backend: &'a dyn Backend, rights: &'a Rights) -> Self {
-        Self { backend, rights }
+    pub const fn new(services: &'a Services, rights: &'a Rights) -> Self {
+        Self { services, rights }
     }
 
-    pub(crate) fn check(self, grant: Grant<'_>) -> Result<(), Escalation> {
-        let mut verdict = Ok(());
-        let catalog = self.backend.catalog();
-        catalog.read(&mut |catalog| verdict = self.rights.check(catalog, grant));
-        verdict
+    pub fn check(self, grant: Grant<'_>) -> Result<(), Escalation> {
+        let catalog = &self.services.catalog;
+        catalog.read(|catalog| self.rights.check(catalog, grant))
     }
 
     /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.
-    pub(crate) async fn record(
+    pub async fn record(
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
         next: &Attributes,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ServiceError> {
         let record = with_attributes(current, next);
         let after = known(id, &record, current);
         let before = current.map(|device| known(id, &device.record, current));
@@ -55,8 +53,8 @@ impl<'a> Grantor<'a> {
         }
         // The record would bring the shared certificate into the caller's scope.
         self.common_name(id.as_str())?;
-        if Box::pin(has_leftovers(self.backend, id)).await? {
-            let previous = self.backend.deleted_device(id).await?;
+        if Box::pin(has_leftovers(self.services, id)).await? {
+            let previous = self.services.devices.deleted(id).await?;
             let previous = previous.map(|attributes| with_attributes(None, &attributes));
             self.check(Grant::ReusedName {
                 previous: previous.as_ref().map(|record| known(id, record, None)),
@@ -67,7 +65,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a certificate with these policies for a device that will have the attributes `next`.
-    pub(crate) fn certificate(
+    pub fn certificate(
         self,
         (id, current): (&DeviceId, Option<&DeviceView>),
         next: &Attributes,
@@ -80,24 +78,20 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks that an existing certificate may authenticate a device.
-    pub(crate) async fn assignment(
+    pub async fn assignment(
         self,
         certificate: &Certificate,
         id: &DeviceId,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ServiceError> {
         self.common_name(&certificate.common_name)?;
-        let current = self.backend.device(id).await?;
+        let current = self.services.devices.get(id).await?;
         let attributes = current.as_ref().map(|one| one.record.attributes.clone());
         let (device, policies) = ((id, current.as_ref()), &certificate.policies);
         Ok(self.certificate(device, &attributes.unwrap_or_default(), policies)?)
     }
 
     /// Checks that a policy may be attached to a certificate.
-    pub(crate) fn attachment(
-        self,
-        certificate: &Certificate,
-        policy: &Name,
-    ) -> Result<(), Escalation> {
+    pub fn attachment(self, certificate: &Certificate, policy: &Name) -> Result<(), Escalation> {
         let holder = if self.is_shared(&certificate.common_name) {
             Holder::Any
         } else {
@@ -107,7 +101,7 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks the use of a common name, which many devices may share.
-    pub(crate) fn common_name(self, name: &str) -> Result<(), Escalation> {
+    pub fn common_name(self, name: &str) -> Result<(), Escalation> {
         if self.is_shared(name) {
             self.check(Grant::SharedName(name))?;
         }
@@ -115,29 +109,23 @@ impl<'a> Grantor<'a> {
     }
 
     fn is_shared(self, name: &str) -> bool {
-        let enrolment = self.backend.enrolment();
-        enrolment.is_some_and(|enrolment| enrolment.is_shared_name(name))
+        self.services.issuer.is_shared_name(name)
     }
 
     /// Checks that the caller has a permission for a device, or for all devices if there is no such device.
-    pub(crate) async fn reaches(
-        self,
-        id: &DeviceId,
-        area: Area,
-        verb: Verb,
-    ) -> Result<bool, Refused> {
+    pub async fn reaches(self, id: &DeviceId, area: Area, verb: Verb) -> Result<bool, Refused> {
         Ok(match self.rights.reach(area, verb) {
             Reach::Nothing => false,
             Reach::Everything => true,
             Reach::Devices(scope) => {
-                let device = self.backend.device(id).await?;
+                let device = self.services.devices.get(id).await?;
                 device.is_some_and(|device| scope.matches(&device))
             },
         })
     }
 }
 
-impl From<Escalation> for Problem {
+impl From<Escalation> for ServiceError {
     fn from(escalation: Escalation) -> Self {
         Self::new(Kind::Forbidden).with_detail(escalation.to_string())
     }
@@ -164,10 +152,10 @@ fn known<'a>(id: &'a DeviceId, record: &'a DeviceRecord, view: Option<&DeviceVie
 }
 
 /// Whether a new device with this ID would get data, or the session, of something that has no device record.
-async fn has_leftovers(backend: &dyn Backend, id: &DeviceId) -> Result<bool, Problem> {
+async fn has_leftovers(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
     let client = ClientId::from(id.clone());
     let mut is_target = false;
-    backend.catalog().read(&mut |catalog| {
+    services.catalog.read(|catalog| {
         let quoted = format!("\"{id}\"");
         let rollouts = catalog.list(Resource::Rollout, None);
         let mentions = rollouts.filter(|(_, one)| one.spec.contains(&quoted));
@@ -179,32 +167,37 @@ async fn has_leftovers(backend: &dyn Backend, id: &DeviceId) -> Result<bool, Pro
         device: Some(id.clone()),
         ..certificate::Filter::default()
     };
-    let certificates = backend.certificates().list(certificates, None, 1).await?;
+    let certificates = services.fleet.certificates(certificates, None, 1).await?;
     Ok(is_target
         || !certificates.certificates.is_empty()
-        || has_shadows(backend, id).await?
-        || has_executions(backend, &client).await?
-        || backend.client(&client).await?.is_some()
-        || !backend.latest(id).await?.is_empty()
-        || has_retained(backend, id).await?)
+        || has_shadows(services, id).await?
+        || has_executions(services, &client).await?
+        || services.clients.get(&client).await?.is_some()
+        || !services.fleet.latest(id).await?.is_empty()
+        || has_retained(services, id).await?)
 }
 
-async fn has_shadows(backend: &dyn Backend, id: &DeviceId) -> Result<bool, Refused> {
+async fn has_shadows(services: &Services, id: &DeviceId) -> Result<bool, Refused> {
     let classic = shadow::Request {
         shadow: ShadowKind::Classic,
         verb: shadow::Verb::Get,
         payload: bytes::Bytes::new(),
         origin: shadow::Origin::Http,
     };
-    Ok(
-        matches!(backend.shadow(id, classic).await?, Reply::Accepted(_))
-            || !backend.list_named(id, None, 1).await?.names.is_empty(),
-    )
+    Ok(matches!(
+        services.devices.shadow(id, classic).await?,
+        Reply::Accepted(_)
+    ) || !services
+        .devices
+        .named_shadows(id, None, 1)
+        .await?
+        .names
+        .is_empty())
 }
 
-async fn has_executions(backend: &dyn Backend, client: &ClientId) -> Result<bool, Refused> {
+async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, Refused> {
     // A cluster that still runs 0.1 has none.
-    let Ok(executions) = backend.executions() else {
+    let Ok(executions) = services.fleet.executions() else {
         return Ok(false);
     };
     for of in [
@@ -226,15 +219,16 @@ async fn has_executions(backend: &dyn Backend, client: &ClientId) -> Result<bool
     Ok(false)
 }
 
-async fn has_retained(backend: &dyn Backend, id: &DeviceId) -> Result<bool, Problem> {
-    let unavailable =
-        |why: &dyn std::fmt::Display| Problem::new(Kind::NotOwner).with_detail(why.to_string());
+async fn has_retained(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
+    let unavailable = |why: &dyn std::fmt::Display| {
+        ServiceError::new(Kind::NotOwner).with_detail(why.to_string())
+    };
     let (root, prefix) = (
         format!("umbel/devices/{id}"),
         format!("umbel/devices/{id}/"),
     );
-    let at_root = backend.retained(&root).await;
-    let below = backend.retained_list(Some(prefix.clone()), 1).await;
+    let at_root = services.broker.retained_get(&root).await;
+    let below = services.broker.retained_list(Some(&prefix), 1).await;
     let below = below.map_err(|why| unavailable(&why))?.messages;
     Ok(at_root.map_err(|why| unavailable(&why))?.is_some()
         || below

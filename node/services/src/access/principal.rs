@@ -41,7 +41,7 @@ impl Principal {
     }
 
     /// Somebody who came with a certificate that is no device's own.
-    pub(crate) fn with_certificate(common_name: &str) -> Self {
+    pub fn with_certificate(common_name: &str) -> Self {
         let name = Self::claimed(&format!("bootstrap:{common_name}"));
         match DeviceId::parse(common_name) {
             Ok(id) => Self {
@@ -53,7 +53,7 @@ impl Principal {
     }
 
     /// Somebody who says that this is their name, and has not proved it.
-    pub(crate) fn claimed(name: &str) -> Self {
+    pub fn claimed(name: &str) -> Self {
         Self {
             name: Arc::from(name),
             ..Self::nobody()

@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use axum::http::request::Parts;
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -19,21 +18,20 @@ use umbel_core::{
     quota::Quota,
 };
 
-use super::{Origin, Peer};
-use crate::{
-    auth::{Principal, Proof, Rates, of_address},
-    problem::{Kind, Problem},
+use super::{
+    principal::{Principal, Proof},
+    rate_limit::Rates,
 };
+use crate::error::{Kind, ServiceError};
 
 /// How long a request waits for one of its caller's own slots. A burst above the quota is slowed down instead of rejected.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of entries at which a pool drops the callers that hold nothing. Well above the connections of a listener.
 const PRUNE_AT: usize = 4096;
-const LOGIN: &str = "/api/v1/login";
 
 /// The reserve that a caller may use when a pool is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reserve {
+pub enum Reserve {
     None,
     Administrators,
     /// Separate from that of administrators, because it needs no credential.
@@ -42,15 +40,15 @@ enum Reserve {
 
 /// The caller whose quota a request uses.
 #[derive(Clone, Debug)]
-pub(crate) struct Requester {
+pub struct Requester {
     /// `None` for the node's own machine, which has no quota.
-    pub(crate) name: Option<Arc<str>>,
-    reserve: Reserve,
+    pub name: Option<Arc<str>>,
+    pub reserve: Reserve,
 }
 
 impl Requester {
     /// An authenticated caller. An administrator is a caller who may change all users.
-    pub(crate) fn of(principal: &Principal) -> Self {
+    pub fn of(principal: &Principal) -> Self {
         let users = Area::Catalog(catalog::Kind::User);
         let is_named = !matches!(principal.by, Proof::Local | Proof::Nothing);
         let is_administrator = principal.by != Proof::Nothing
@@ -65,48 +63,20 @@ impl Requester {
         }
     }
 
-    /// A caller without a valid token or session: its client certificate if it has one, and otherwise its address.
-    pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Self {
-        let peer = request.extensions.get::<Peer>();
-        if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
-            let hash = ring::digest::digest(&ring::digest::SHA256, leaf);
-            let start = hash.as_ref().first_chunk().copied().unwrap_or_default();
-            let name = format!("certificate {:016x}", u64::from_be_bytes(start));
-            return Self {
-                name: Some(name.into()),
-                reserve: Reserve::None,
-            };
-        }
-        // The login page needs the console's files, which are outside of `/api`.
-        let path = request.uri.path();
-        let is_console = request.method == "GET" && !path.starts_with("/api/");
-        let (what, reserve) = if is_console || path.starts_with(LOGIN) {
-            ("login", Reserve::Logins)
-        } else {
-            ("client", Reserve::None)
-        };
-        let origin = request.extensions.get::<Origin>();
-        let origin = origin.filter(|Origin(ip)| is_tls || !ip.to_canonical().is_loopback());
-        Self {
-            name: origin.map(|Origin(ip)| format!("{what} {}", of_address(*ip)).into()),
-            reserve,
-        }
-    }
-
-    pub(crate) fn is_administrator(&self) -> bool {
+    pub fn is_administrator(&self) -> bool {
         self.reserve == Reserve::Administrators
     }
 }
 
 /// Counts a rejection, and returns its error.
-fn exceeded(quota: Quota, holder: &str, limit: u64) -> Problem {
+fn exceeded(quota: Quota, holder: &str, limit: u64) -> ServiceError {
     quota_exceeded(quota);
-    Problem::new(Kind::TooManyRequests).with_detail(quota.message(holder, limit))
+    ServiceError::new(Kind::TooManyRequests).with_detail(quota.message(holder, limit))
 }
 
 /// One semaphore for each caller.
 #[derive(Debug)]
-pub(crate) struct Shares {
+pub struct Shares {
     quota: Quota,
     limit: usize,
     /// Permits keep a semaphore alive.
@@ -115,12 +85,12 @@ pub(crate) struct Shares {
 
 /// A part of one caller's quota. It returns when the last clone is dropped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Share {
+pub struct Share {
     _permit: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 impl Shares {
-    pub(crate) fn new(quota: Quota, limit: usize) -> Self {
+    pub fn new(quota: Quota, limit: usize) -> Self {
         Self {
             quota,
             limit: limit.min(Semaphore::MAX_PERMITS),
@@ -129,7 +99,7 @@ impl Shares {
     }
 
     /// Takes `amount` of a caller's quota, or fails at once.
-    pub(crate) fn take(&self, caller: &Requester, amount: u32) -> Result<Share, Problem> {
+    pub fn take(&self, caller: &Requester, amount: u32) -> Result<Share, ServiceError> {
         let Some(name) = &caller.name else {
             return Ok(Share::default());
         };
@@ -138,7 +108,7 @@ impl Shares {
     }
 
     /// Takes one unit, and waits for it for a few seconds.
-    pub(crate) async fn wait(&self, caller: &Requester) -> Result<Share, Problem> {
+    pub async fn wait(&self, caller: &Requester) -> Result<Share, ServiceError> {
         let Some(name) = &caller.name else {
             return Ok(Share::default());
         };
@@ -146,7 +116,11 @@ impl Shares {
         self.granted(name, permit.ok().and_then(Result::ok))
     }
 
-    fn granted(&self, name: &str, permit: Option<OwnedSemaphorePermit>) -> Result<Share, Problem> {
+    fn granted(
+        &self,
+        name: &str,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Result<Share, ServiceError> {
         let permit = permit.ok_or_else(|| exceeded(self.quota, name, self.limit as u64))?;
         Ok(Share {
             _permit: Some(Arc::new(permit)),
@@ -169,8 +143,8 @@ impl Shares {
 
 /// A shared resource with a quota for each caller, and with reserves.
 #[derive(Debug)]
-pub(crate) struct Pool {
-    pub(crate) shares: Shares,
+pub struct Pool {
+    pub shares: Shares,
     shared: Arc<Semaphore>,
     administrators: Arc<Semaphore>,
     logins: Arc<Semaphore>,
@@ -180,18 +154,14 @@ pub(crate) struct Pool {
 
 /// A part of a pool. It returns when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub struct Permit {
     _share: Share,
     _pool: OwnedSemaphorePermit,
 }
 
 impl Pool {
     /// Each reserve has `reserved` units in addition to `size`.
-    pub(crate) fn new(
-        shares: Shares,
-        (size, reserved): (usize, usize),
-        exhausted: &'static str,
-    ) -> Self {
+    pub fn new(shares: Shares, (size, reserved): (usize, usize), exhausted: &'static str) -> Self {
         let semaphore = |size: usize| Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
         Self {
             shares,
@@ -203,17 +173,17 @@ impl Pool {
     }
 
     /// Takes `amount`, or fails at once: with 429 for the caller's quota, and with 503 for the pool.
-    pub(crate) fn take(&self, caller: &Requester, amount: u32) -> Result<Permit, Problem> {
+    pub fn take(&self, caller: &Requester, amount: u32) -> Result<Permit, ServiceError> {
         self.take_with(self.shares.take(caller, amount)?, caller, amount)
     }
 
     /// Like [`Self::take`], for a caller that has its share already.
-    pub(crate) fn take_with(
+    pub fn take_with(
         &self,
         share: Share,
         caller: &Requester,
         amount: u32,
-    ) -> Result<Permit, Problem> {
+    ) -> Result<Permit, ServiceError> {
         let reserve = match caller.reserve {
             Reserve::None => None,
             Reserve::Administrators => Some(&self.administrators),
@@ -221,7 +191,7 @@ impl Pool {
         };
         let mut parts = std::iter::once(&self.shared).chain(reserve);
         let permit = parts.find_map(|part| Arc::clone(part).try_acquire_many_owned(amount).ok());
-        let full = || Problem::new(Kind::Overloaded).with_detail(self.exhausted);
+        let full = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted);
         Ok(Permit {
             _share: share,
             _pool: permit.ok_or_else(full)?,
@@ -230,14 +200,14 @@ impl Pool {
 }
 
 /// A number of bytes for each holder and period. The size of a write is charged afterwards, so the last one may overdraw.
-pub(crate) struct ByteRate {
+pub struct ByteRate {
     quota: Quota,
     limit: u32,
     rates: Rates,
 }
 
 impl ByteRate {
-    pub(crate) fn new(quota: Quota, limit: u32, period: Duration) -> Self {
+    pub fn new(quota: Quota, limit: u32, period: Duration) -> Self {
         let rates = Rates::per(period, limit);
         Self {
             quota,
@@ -247,14 +217,14 @@ impl ByteRate {
     }
 
     /// Fails with 429 while the holder is overdrawn.
-    pub(crate) fn check(&self, holder: &str) -> Result<(), Problem> {
+    pub fn check(&self, holder: &str) -> Result<(), ServiceError> {
         match self.rates.wait(holder, Instant::now()) {
             Some(wait) => Err(exceeded(self.quota, holder, self.limit.into()).retry_after(wait)),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn charge(&self, holder: &str, bytes: usize) {
+    pub fn charge(&self, holder: &str, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.rates.charge(holder, bytes, Instant::now());
     }

@@ -10,18 +10,15 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-const WINDOW: Duration = Duration::from_mins(1);
+pub const WINDOW: Duration = Duration::from_mins(1);
 /// Callers that are told apart. Who comes when there are more shares one quota with others like that.
 const CALLERS_MAX: usize = 10_000;
-const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
-const LEFT: HeaderName = HeaderName::from_static("ratelimit");
 
 /// Quotas of all callers of one listener.
-pub(crate) struct Rates {
+pub struct Rates {
     window: Duration,
     quota: u32,
     /// By caller, when the whole quota is there again.
@@ -30,15 +27,15 @@ pub(crate) struct Rates {
 
 /// What is left of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Left {
-    quota: u32,
-    requests: u32,
+pub struct Left {
+    pub quota: u32,
+    pub requests: u32,
     /// Until the whole quota is there again.
-    full_in: Duration,
+    pub full_in: Duration,
 }
 
 impl Rates {
-    pub(crate) fn new(quota: u32) -> Self {
+    pub fn new(quota: u32) -> Self {
         Self::per(WINDOW, quota)
     }
 
@@ -52,7 +49,7 @@ impl Rates {
     }
 
     /// Counts a request; an error tells how long to wait for the next one.
-    pub(crate) fn take(&self, caller: &str, now: Instant) -> Result<Left, (Left, Duration)> {
+    pub fn take(&self, caller: &str, now: Instant) -> Result<Left, (Left, Duration)> {
         let each = self.window / self.quota;
         let mut all = self.full_at.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
@@ -74,7 +71,7 @@ impl Rates {
     }
 
     /// How long a caller has to wait whose quota is used up. Nothing is counted.
-    pub(crate) fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
+    pub fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
         let after = *self.full_at.lock().get(caller)? + self.window / self.quota;
         after
             .saturating_duration_since(now)
@@ -82,7 +79,7 @@ impl Rates {
     }
 
     /// Counts an amount, also beyond the quota. Callers beyond the size of the table are not counted.
-    pub(crate) fn charge(&self, caller: &str, amount: u32, now: Instant) {
+    pub fn charge(&self, caller: &str, amount: u32, now: Instant) {
         let cost = self.window.saturating_mul(amount) / self.quota;
         let mut all = self.full_at.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
@@ -105,21 +102,8 @@ impl Rates {
     }
 }
 
-impl Left {
-    /// Says it in an answer.
-    pub(super) fn tell(self, headers: &mut HeaderMap) {
-        let window = WINDOW.as_secs();
-        let full_in = self.full_in.as_millis().div_ceil(1000);
-        let policy = format!("\"default\";q={};w={window}", self.quota);
-        let left = format!("\"default\";r={};t={full_in}", self.requests);
-        for (name, text) in [(POLICY, policy), (LEFT, left)] {
-            headers.extend(HeaderValue::try_from(text).ok().map(|text| (name, text)));
-        }
-    }
-}
-
 /// Whoever does not say who they are is known by where they come from; whoever has IPv6 has a whole /64.
-pub(crate) fn of_address(address: IpAddr) -> String {
+pub fn of_address(address: IpAddr) -> String {
     let address = match address.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from(u128::from(ip) >> 64 << 64).into(),
         v4 @ IpAddr::V4(_) => v4,
@@ -163,16 +147,6 @@ mod tests {
         assert!(rates.full_at.lock().len() <= CALLERS_MAX + 1);
         assert!(rates.take("next minute", now + WINDOW * 2).is_ok());
         assert_eq!(rates.full_at.lock().len(), 1, "who is gone is forgotten");
-    }
-
-    #[test]
-    fn what_is_left_is_told_as_the_draft_has_it() {
-        let mut headers = HeaderMap::new();
-        let rates = Rates::new(100);
-        let left = rates.take("anna", Instant::now()).expect("a first request");
-        left.tell(&mut headers);
-        assert_eq!(headers["ratelimit-policy"], "\"default\";q=100;w=60");
-        assert_eq!(headers["ratelimit"], "\"default\";r=99;t=1");
     }
 
     #[test]

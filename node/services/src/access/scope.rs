@@ -1,8 +1,7 @@
 //! How far a right reaches, for handlers of lists and streams.
 
-use axum::{extract::FromRequestParts, http::request::Parts};
 use futures_util::{StreamExt, stream};
-use umbel_actors::{DeviceView, Filter};
+use umbel_actors::{DeviceView, Filter, ports::BoxFuture};
 use umbel_core::{
     access::{Reach, Verb},
     catalog::{Kind as Resource, Name},
@@ -11,8 +10,8 @@ use umbel_core::{
 };
 
 use crate::{
-    port::{Backend, BoxFuture},
-    problem::{Kind as Trouble, Problem},
+    Services,
+    error::{Kind as Trouble, ServiceError},
 };
 
 /// Records that are asked for at once; some are on other nodes.
@@ -20,50 +19,41 @@ const AT_ONCE: usize = 32;
 
 /// How far whoever asks reaches with what this route does.
 #[derive(Clone, Debug)]
-pub(crate) struct Scope(pub(crate) Reach);
-
-impl<S: Send + Sync> FromRequestParts<S> for Scope {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Problem> {
-        let scope = parts.extensions.get::<Self>().cloned();
-        scope.ok_or_else(|| Problem::new(Trouble::Internal))
-    }
-}
+pub struct Scope(pub Reach);
 
 impl Scope {
     /// Whether it reaches nowhere.
-    pub(crate) const fn is_empty(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         matches!(self.0, Reach::Nothing)
     }
 
     /// Whether it reaches to all there is.
-    pub(crate) const fn is_whole(&self) -> bool {
+    pub const fn is_whole(&self) -> bool {
         matches!(self.0, Reach::Everything)
     }
 
     /// Whether it reaches to some devices only.
-    pub(crate) const fn is_partial(&self) -> bool {
+    pub const fn is_partial(&self) -> bool {
         matches!(self.0, Reach::Devices(_))
     }
 
     /// Whether it reaches to a resource: of sites, to those where its devices may be.
-    pub(crate) fn shows(&self, kind: Resource, name: &Name) -> bool {
+    pub fn shows(&self, kind: Resource, name: &Name) -> bool {
         kind != Resource::Site || self.0.has_site(Verb::Read, name.as_str())
     }
 
     /// Rejects a caller with a device scope, because the response counts all devices.
-    pub(crate) fn require_whole(&self, what: &str) -> Result<(), Problem> {
+    pub fn require_whole(&self, what: &str) -> Result<(), ServiceError> {
         if self.is_partial() {
             let detail =
                 format!("{what} cover the whole fleet: use credentials without a device scope");
-            return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+            return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
         }
         Ok(())
     }
 
     /// What a list asks for, so that the owners of devices leave out the others.
-    pub(crate) fn narrow(&self, filter: Filter) -> Filter {
+    pub fn narrow(&self, filter: Filter) -> Filter {
         match &self.0 {
             Reach::Devices(devices) => filter.among(devices),
             Reach::Nothing | Reach::Everything => filter,
@@ -71,7 +61,7 @@ impl Scope {
     }
 
     /// Whether it reaches to a device.
-    pub(crate) fn has(&self, device: &DeviceView) -> bool {
+    pub fn has(&self, device: &DeviceView) -> bool {
         match &self.0 {
             Reach::Nothing => false,
             Reach::Devices(devices) => devices.matches(&known(device)),
@@ -81,9 +71,9 @@ impl Scope {
 
     /// Those of `all` that it reaches to, by the names of their devices. What is no device's is nobody's who is there for some
     /// devices only.
-    pub(crate) async fn only<T>(
+    pub async fn only<T>(
         &self,
-        backend: &dyn Backend,
+        services: &Services,
         all: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
@@ -91,7 +81,7 @@ impl Scope {
             Reach::Nothing => Vec::new(),
             Reach::Everything => all,
             Reach::Devices(_) => {
-                let asked = all.iter().map(|one| self.includes(backend, name(one)));
+                let asked = all.iter().map(|one| self.includes(services, name(one)));
                 let asked: Vec<_> = asked.collect();
                 let included: Vec<_> = stream::iter(asked).buffered(AT_ONCE).collect().await;
                 let both = all.into_iter().zip(included);
@@ -102,11 +92,11 @@ impl Scope {
     }
 
     /// Whether it reaches to the device of this name now.
-    fn includes<'a>(&'a self, backend: &'a dyn Backend, name: &str) -> BoxFuture<'a, bool> {
+    fn includes<'a>(&'a self, services: &'a Services, name: &str) -> BoxFuture<'a, bool> {
         let id = DeviceId::parse(name);
         Box::pin(async move {
             let Ok(id) = id else { return false };
-            let device = backend.device(&id).await;
+            let device = services.devices.get(&id).await;
             device.is_ok_and(|device| device.is_some_and(|device| self.has(&device)))
         })
     }

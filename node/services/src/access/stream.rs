@@ -6,27 +6,31 @@ use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
 use umbel_core::access::{Area, Reach, Verb};
 
-use super::{Gatekeeper, Principal, Proof, Scope};
+use super::{
+    principal::{Principal, Proof},
+    scope::Scope,
+};
+use crate::users::Gatekeeper;
 
 /// How long an answer counts if nobody says that something changed: tokens and sessions also end by their time.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Whoever reads a stream, as they are at this moment.
 #[derive(Clone)]
-pub(crate) struct Reader(Arc<ArcSwap<Principal>>);
+pub struct Reader(Arc<ArcSwap<Principal>>);
 
 impl Reader {
-    pub(crate) fn new(principal: Principal) -> Self {
+    pub fn new(principal: Principal) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(principal)))
     }
 
     /// How far they see now.
-    pub(crate) fn sees(&self, area: Area) -> Scope {
+    pub fn sees(&self, area: Area) -> Scope {
         Scope(self.0.load().rights.reach(area, Verb::Read))
     }
 
     /// Keeps up with what they may do, and resolves when they may not see this area any more.
-    pub(crate) async fn until_shut_out(self, gatekeeper: Arc<dyn Gatekeeper>, area: Area) {
+    pub async fn until_shut_out(self, gatekeeper: Arc<dyn Gatekeeper>, area: Area) {
         if matches!(self.0.load().by, Proof::Local | Proof::Nothing) {
             // The rights of a place, which nobody can take away while the node runs.
             return std::future::pending().await;

@@ -10,7 +10,8 @@ use umbel_core::{
     json::Json,
 };
 
-use crate::{auth::Scope, port::Backend};
+use super::scope::Scope;
+use crate::Services;
 
 /// Resources that are checked concurrently.
 const RESOURCES_AT_ONCE: usize = 8;
@@ -22,21 +23,21 @@ const fn is_filtered(scope: &Scope, kind: Kind) -> bool {
 }
 
 /// Lists the resources of a kind that the scope hides.
-pub(crate) async fn hidden(
-    backend: &dyn Backend,
+pub async fn hidden(
+    services: &Services,
     scope: &Scope,
     kind: Kind,
 ) -> Result<BTreeSet<Name>, Refused> {
     let mut all = Vec::new();
     if is_filtered(scope, kind) {
-        backend.catalog().read(&mut |catalog| {
+        services.catalog.read(|catalog| {
             let listed = catalog.list(kind, None);
             all.extend(listed.map(|(name, one)| (name.clone(), Arc::clone(one))));
         });
     }
     let checks = all.into_iter().map(|(name, resource)| {
         async move {
-            let is_visible = is_visible(backend, scope, (kind, &name), &resource).await?;
+            let is_visible = is_visible(services, scope, (kind, &name), &resource).await?;
             Ok::<_, Refused>((!is_visible).then_some(name))
         }
         .boxed()
@@ -47,8 +48,8 @@ pub(crate) async fn hidden(
 }
 
 /// Whether the scope shows a resource.
-pub(crate) async fn is_visible(
-    backend: &dyn Backend,
+pub async fn is_visible(
+    services: &Services,
     scope: &Scope,
     (kind, name): (Kind, &Name),
     resource: &Resource,
@@ -57,7 +58,7 @@ pub(crate) async fn is_visible(
         return Ok(true);
     }
     let matches_any = async |filter| {
-        let counted = backend.tally(scope.narrow(filter), None).await?;
+        let counted = services.devices.tally(scope.narrow(filter), None).await?;
         if counted.tally.count == 0 && !counted.missing.is_empty() {
             return Err(Refused::Unavailable);
         }
@@ -84,9 +85,8 @@ pub(crate) async fn is_visible(
         };
         return matches_any(filter).await;
     }
-    let mut rollout = None;
-    let catalog = backend.catalog();
-    catalog.read(&mut |catalog| rollout = catalog.rollout_of(name, resource));
+    let catalog = &services.catalog;
+    let rollout = catalog.read(|catalog| catalog.rollout_of(name, resource));
     let Some(rollout) = rollout else {
         return Ok(false);
     };
@@ -97,7 +97,7 @@ pub(crate) async fn is_visible(
     }
     let named = Vec::from_iter(rollout.definition.targets.devices);
     for some in named.chunks(TARGETS_AT_ONCE) {
-        let own = scope.only(backend, some.to_vec(), |id| id.as_str()).await;
+        let own = scope.only(services, some.to_vec(), |id| id.as_str()).await;
         if !own.is_empty() {
             return Ok(true);
         }
@@ -106,8 +106,8 @@ pub(crate) async fn is_visible(
 }
 
 /// Removes the devices outside the scope from the named targets of a rollout.
-pub(crate) async fn redacted(
-    backend: &dyn Backend,
+pub async fn redacted(
+    services: &Services,
     scope: &Scope,
     kind: Kind,
     resource: Arc<Resource>,
@@ -122,7 +122,7 @@ pub(crate) async fn redacted(
         return resource;
     };
     let named = named.one_or_more().to_vec();
-    let own = scope.only(backend, named, |id| id.text().unwrap_or_default());
+    let own = scope.only(services, named, |id| id.text().unwrap_or_default());
     targets.insert("devices", Json::Array(own.await.into_iter().collect()));
     spec.insert("targets", Json::Object(targets));
     Arc::new(Resource {

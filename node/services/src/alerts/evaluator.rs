@@ -24,9 +24,9 @@ use umbel_core::{
 };
 
 use super::{
-    Sender, Sources,
     metrics::{self, Series},
-    sources::{Memory, Question},
+    sender::Sender,
+    sources::{Memory, Question, Sources},
 };
 use crate::rollouts::BY;
 

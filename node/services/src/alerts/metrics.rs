@@ -8,7 +8,7 @@ use umbel_core::{
     catalog::Name,
 };
 
-use crate::telemetry::label;
+use crate::metrics::label;
 
 const ALERTS: &str = "umbel_alerts";
 const EVALUATOR: &str = "umbel_alerts_evaluator";
@@ -22,7 +22,7 @@ const SERIES_MAX: usize = 2_000;
 /// The same of one rule.
 const SERIES_OF_RULE_MAX: usize = 200;
 
-pub(crate) fn describe() {
+pub fn describe() {
     describe_gauge!(ALERTS, "Open alerts by state and severity");
     describe_gauge!(
         EVALUATOR,

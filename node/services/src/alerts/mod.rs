@@ -9,9 +9,6 @@ mod sender;
 mod service;
 mod sources;
 
-use std::sync::Arc;
-
-use tokio_util::task::AbortOnDropHandle;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alert::{Condition, Rule},
@@ -20,15 +17,10 @@ use umbel_core::{
     time::Timestamp,
 };
 
-pub(crate) use self::{metrics::describe, sender::Sender, service::Service, sources::Sources};
-
-/// Has this node evaluate whenever it is its turn, as long as the handle is there.
-pub(crate) fn start(sources: Sources, sender: Arc<Sender>) -> AbortOnDropHandle<()> {
-    AbortOnDropHandle::new(tokio::spawn(evaluator::run(Arc::new(sources), sender)))
-}
+pub use self::{metrics::describe, sender::Sender, service::AlertService};
 
 /// Whether devices can be asked for what a rule names: only a node knows which fields of shadows are indexed.
-pub(crate) fn check(
+pub fn check(
     catalog: &CatalogStore,
     fields: &ShadowFields,
     change: &Change,

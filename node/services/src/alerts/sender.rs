@@ -16,9 +16,9 @@ use umbel_core::{
 };
 use umbel_notify::Notifier;
 
-use crate::{compose::Endpoints, secrets};
+use crate::catalog::secrets;
 
-pub(crate) struct Sender {
+pub struct Sender {
     catalog: Arc<CatalogStore>,
     router: FleetRouter,
     clock: Arc<dyn Clock>,
@@ -28,7 +28,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(
+    pub fn new(
         catalog: &Arc<CatalogStore>,
         router: &FleetRouter,
         outbox: Arc<dyn Outbox>,
@@ -44,13 +44,13 @@ impl Sender {
     }
 
     /// Has links lead to this node. One that listens on all addresses does not know by which people reach it.
-    pub(crate) fn link_to(&self, endpoints: &Endpoints) {
+    pub(crate) fn link_to(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
         let url = |scheme, at: SocketAddr| {
             (!at.ip().is_unspecified()).then(|| format!("{scheme}://{at}"))
         };
-        let own = match endpoints.api {
+        let own = match api {
             Some(api) => url("https", api),
-            None => endpoints.http.and_then(|http| url("http", http)),
+            None => http.and_then(|http| url("http", http)),
         };
         if let Some(own) = own {
             self.console_url.get_or_init(|| own);
@@ -65,7 +65,7 @@ impl Sender {
     }
 
     /// A channel with its secrets plain, and with where its links lead.
-    pub(crate) fn linked(&self, name: &Name) -> Result<Channel, Failure> {
+    pub fn linked(&self, name: &Name) -> Result<Channel, Failure> {
         let mut channel = self.opened(name)?;
         channel.console_url = channel
             .console_url

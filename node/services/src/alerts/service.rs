@@ -1,8 +1,9 @@
 //! Tests of channels and previews of rules, for the API. Any node serves them.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use umbel_actors::{Refused, ports::BoxFuture};
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     alert::{
         Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
@@ -10,12 +11,22 @@ use umbel_core::{
     catalog::Name,
     time::Timestamp,
 };
-use umbel_http::alerts::{AlertService, Preview};
 
 use super::{
-    Sender, Sources,
-    sources::{Memory, Question},
+    evaluator,
+    sender::Sender,
+    sources::{Memory, Question, Sources},
 };
+use crate::{catalog::CatalogService, sinks::SinkService};
+
+/// The result of [`AlertService::preview`].
+#[derive(Debug)]
+pub struct Preview {
+    /// The findings, including those of device groups that are clear.
+    pub evaluation: Evaluation,
+    /// Number of selected devices that have a value of the rule's metric. `None` if it is unknown, or the rule has no metric.
+    pub metric_devices: Option<u64>,
+}
 
 /// A bound that every value exceeds.
 const ANY_VALUE: Bound = Bound {
@@ -25,41 +36,38 @@ const ANY_VALUE: Bound = Bound {
 };
 const ANY_AGE: Duration = Duration::from_hours(365 * 24);
 
-pub(crate) struct Service {
+pub struct AlertService {
     pub(crate) sources: Sources,
     pub(crate) sender: Arc<Sender>,
 }
 
-impl AlertService for Service {
-    fn test<'a>(&'a self, channel: &'a Name) -> BoxFuture<'a, Option<Delivery>> {
-        Box::pin(self.sender.test(channel))
+impl AlertService {
+    pub(crate) fn new(catalog: &CatalogService, router: &FleetRouter, sinks: &SinkService) -> Self {
+        let outbox = Arc::clone(&sinks.cluster.0.broker);
+        Self {
+            sender: Sender::new(&catalog.store, router, outbox, &catalog.clock),
+            sources: Sources {
+                catalog: Arc::clone(&catalog.store),
+                router: router.clone(),
+                cluster: sinks.cluster.clone(),
+                sinks: sinks.clone(),
+                shadow_fields: catalog.shadow_fields(),
+                clock: Arc::clone(&catalog.clock),
+            },
+        }
     }
 
-    fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
-        Box::pin(async move {
-            let sources = &self.sources;
-            let question = Question {
-                store: sources.router.alerts()?,
-                rule,
-                silences: sources.catalog.read(|catalog| catalog.silences().into()),
-                open: BTreeSet::new(),
-                tracked: BTreeSet::new(),
-                series: Arc::default(),
-            };
-            if let Condition::Devices(rule) = &question.rule.condition {
-                return self.preview_devices(&question, rule).await;
-            }
-            // As if the rule had always existed: a new rule would first wait for a silent stream.
-            let mut memory = Memory::new(Timestamp::default());
-            Ok(Preview {
-                evaluation: sources.evaluate(&question, &mut memory).await,
-                metric_devices: None,
-            })
-        })
+    /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
+    pub fn start(
+        &self,
+        api: Option<SocketAddr>,
+        http: Option<SocketAddr>,
+    ) -> AbortOnDropHandle<()> {
+        self.sender.link_to(api, http);
+        let (sources, sender) = (Arc::new(self.sources.clone()), Arc::clone(&self.sender));
+        AbortOnDropHandle::new(tokio::spawn(evaluator::run(sources, sender)))
     }
-}
 
-impl Service {
     /// Unlike the evaluator, this reports clear groups too, and exports no metrics.
     async fn preview_devices(
         &self,
@@ -80,6 +88,35 @@ impl Service {
         Ok(Preview {
             evaluation: rule.judge(groups, missing, &mut Populations::default(), &all),
             metric_devices: metric_devices(question, probe).await,
+        })
+    }
+
+    /// Sends one test notification from this node; `None` if there is no such channel.
+    pub fn test<'a>(&'a self, channel: &'a Name) -> BoxFuture<'a, Option<Delivery>> {
+        Box::pin(self.sender.test(channel))
+    }
+
+    /// Evaluates a rule once, without storing or sending anything.
+    pub fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
+        Box::pin(async move {
+            let sources = &self.sources;
+            let question = Question {
+                store: sources.router.alerts()?,
+                rule,
+                silences: sources.catalog.read(|catalog| catalog.silences().into()),
+                open: BTreeSet::new(),
+                tracked: BTreeSet::new(),
+                series: Arc::default(),
+            };
+            if let Condition::Devices(rule) = &question.rule.condition {
+                return self.preview_devices(&question, rule).await;
+            }
+            // As if the rule had always existed: a new rule would first wait for a silent stream.
+            let mut memory = Memory::new(Timestamp::default());
+            Ok(Preview {
+                evaluation: sources.evaluate(&question, &mut memory).await,
+                metric_devices: None,
+            })
         })
     }
 }

@@ -16,22 +16,26 @@ use umbel_core::{
     rollout::Rollouts,
     time::Timestamp,
 };
-use umbel_http::operator::{Node, NodeState, Operator};
 
 use super::metrics::Series;
-use crate::rollouts;
+use crate::{
+    cluster::{ClusterService, Node, NodeState},
+    rollouts::BY,
+    sinks::SinkService,
+};
 
 /// Certificates that are asked for at once.
 const CERTIFICATES_AT_ONCE: usize = 1_000;
 
 /// Whom rules ask.
 #[derive(Clone)]
-pub(crate) struct Sources {
-    pub(crate) catalog: Arc<CatalogStore>,
-    pub(crate) router: FleetRouter,
-    pub(crate) operator: Arc<dyn Operator>,
-    pub(crate) shadow_fields: ShadowFields,
-    pub(crate) clock: Arc<dyn Clock>,
+pub struct Sources {
+    pub catalog: Arc<CatalogStore>,
+    pub router: FleetRouter,
+    pub cluster: ClusterService,
+    pub sinks: SinkService,
+    pub shadow_fields: ShadowFields,
+    pub clock: Arc<dyn Clock>,
 }
 
 /// What is remembered of a rule between two evaluations. Without it the next one is more careful, and no less right.
@@ -144,7 +148,7 @@ impl Sources {
                 .read(|catalog| memory.rollouts.next(catalog, revision));
         }
         let all = memory.rollouts.iter();
-        let found = all.map(|rollout| Finding::of_rollout(rollout, rollouts::BY, now));
+        let found = all.map(|rollout| Finding::of_rollout(rollout, BY, now));
         found
             .filter(|one| one.level != Level::Clear || open.contains(&one.group))
             .collect()
@@ -199,7 +203,7 @@ impl Sources {
     }
 
     async fn nodes(&self) -> Evaluation {
-        let nodes = self.operator.nodes().await;
+        let nodes = self.cluster.nodes().await;
         let troubles: Vec<_> = nodes.iter().filter_map(trouble).collect();
         let orphans = self.router.out_of_reach().len();
         Evaluation::from_iter([Finding::of_nodes(&troubles, nodes.len(), orphans)])
@@ -209,10 +213,10 @@ impl Sources {
         let is_needed = self
             .catalog
             .read(|catalog| catalog.list(Kind::Sink, None).next().is_some());
-        let Some(sinks) = self.operator.sinks().filter(|_| is_needed) else {
+        if !is_needed {
             return Evaluation::default();
-        };
-        let (statuses, now) = (sinks.statuses().await, self.clock.shared());
+        }
+        let (statuses, now) = (self.sinks.statuses().await, self.clock.shared());
         let found = statuses.found.iter();
         let found =
             found.map(|(name, status)| Finding::of_sink(name.as_str(), status, max_lag, now));
@@ -220,7 +224,7 @@ impl Sources {
         let nodes = if statuses.missing.is_empty() {
             Vec::new()
         } else {
-            self.operator.nodes().await
+            self.cluster.nodes().await
         };
         let is_missed =
             |node: &&Node| !node.drained && statuses.missing.iter().any(|id| id.0 == node.id);

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-use super::Wrapped;
+use super::passphrase::Wrapped;
 
 const MAGIC: &[u8; 4] = b"UMBB";
 /// 2 since the catalog may follow the shards, as the last one.
@@ -22,49 +22,49 @@ const GIVEN_UP: u8 = 7;
 
 /// What the backup is of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// The cluster's id; none for a node that was alone.
-    pub(crate) cluster: Option<String>,
+    pub cluster: Option<String>,
     /// Its number of shards.
-    pub(crate) shards: u16,
+    pub shards: u16,
     /// When the backup was begun: milliseconds since 1970.
-    pub(crate) created_at: u64,
+    pub created_at: u64,
     /// The release that wrote it.
-    pub(crate) release: String,
+    pub release: String,
 }
 
 /// The head of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ShardHead {
+pub struct ShardHead {
     /// Which shard.
-    pub(crate) shard: u16,
+    pub shard: u16,
     /// Last entry of its log that is in the snapshot.
-    pub(crate) index: u64,
+    pub index: u64,
     /// The node that owned it.
-    pub(crate) node: u64,
+    pub node: u64,
 }
 
 /// The end of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ShardEnd {
+pub struct ShardEnd {
     /// Which shard.
-    pub(crate) shard: u16,
+    pub shard: u16,
     /// Bytes of all its parts.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// Checksum of all its parts.
-    pub(crate) crc32: u32,
+    pub crc32: u32,
 }
 
 /// The end of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub struct End {
     /// Shards in it.
-    pub(crate) shards: u16,
+    pub shards: u16,
 }
 
 /// A frame of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Frame {
+pub enum Frame {
     Manifest(Manifest),
     /// What opens the secrets of the catalog, under a passphrase.
     Key(Wrapped),
@@ -78,7 +78,7 @@ pub(crate) enum Frame {
 
 /// Why a file cannot be read as a backup.
 #[derive(Debug, Error)]
-pub(crate) enum FormatError {
+pub enum FormatError {
     #[error("not a backup of Umbel")]
     Magic,
     #[error("written by a newer release (format {0})")]
@@ -95,7 +95,7 @@ pub(crate) enum FormatError {
 }
 
 /// What every file begins with.
-pub(crate) fn opening(has_key: bool) -> Vec<u8> {
+pub fn opening(has_key: bool) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.push(if has_key { FORMAT_WITH_KEY } else { FORMAT });
     bytes
@@ -103,7 +103,7 @@ pub(crate) fn opening(has_key: bool) -> Vec<u8> {
 
 impl Frame {
     /// The frame's bytes.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match self {
             Self::Manifest(manifest) => (1, json(manifest)),
             Self::Shard(head) => (2, json(head)),
@@ -118,7 +118,7 @@ impl Frame {
 }
 
 /// The frame after which nothing comes any more: why there will be no [`Frame::End`]. Earlier releases say that it is damaged.
-pub(crate) fn given_up(why: &str) -> Vec<u8> {
+pub fn given_up(why: &str) -> Vec<u8> {
     framed(GIVEN_UP, why.as_bytes())
 }
 
@@ -137,14 +137,14 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// Reads a file frame by frame.
-pub(crate) struct Reader<R> {
+pub struct Reader<R> {
     input: R,
     at: u64,
 }
 
 impl<R: Read> Reader<R> {
     /// Checks the beginning.
-    pub(crate) fn open(mut input: R) -> Result<Self, FormatError> {
+    pub fn open(mut input: R) -> Result<Self, FormatError> {
         let mut start = [0; MAGIC.len() + 1];
         input
             .read_exact(&mut start)
@@ -160,7 +160,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// The next frame. After [`Frame::End`] there is none.
-    pub(crate) fn next(&mut self) -> Result<Frame, FormatError> {
+    pub fn next(&mut self) -> Result<Frame, FormatError> {
         let at = self.at;
         let damaged = |detail: String| FormatError::Damaged { at, detail };
         let mut head = [0; HEAD_BYTES];
@@ -193,7 +193,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Whether nothing follows.
-    pub(crate) fn is_at_end(&mut self) -> Result<bool, FormatError> {
+    pub fn is_at_end(&mut self) -> Result<bool, FormatError> {
         Ok(self.input.read(&mut [0])? == 0)
     }
 

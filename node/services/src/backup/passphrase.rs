@@ -9,7 +9,7 @@ use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 use umbel_core::{cluster::Secret, text};
 
-use crate::authorities::Sealer;
+use crate::catalog::Sealer;
 
 /// Where the key is sealed for.
 const PLACE: &str = "backup/sealing-key";
@@ -18,16 +18,16 @@ const CHARACTERS_MIN: usize = 12;
 
 /// The key as it stands in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Wrapped {
+pub struct Wrapped {
     /// Makes the same passphrase another key in each backup.
-    pub(crate) salt: String,
+    pub salt: String,
     /// The sealing key, sealed.
-    pub(crate) key: String,
+    pub key: String,
 }
 
 impl Wrapped {
     /// Seals a key. Takes tens of milliseconds and 19 MiB.
-    pub(crate) fn new(key: &Secret, passphrase: &str) -> Result<Self> {
+    pub fn new(key: &Secret, passphrase: &str) -> Result<Self> {
         if passphrase.chars().count() < CHARACTERS_MIN {
             bail!("a passphrase must have at least {CHARACTERS_MIN} characters");
         }
@@ -43,7 +43,7 @@ impl Wrapped {
     }
 
     /// The key, if this is the passphrase.
-    pub(crate) fn open(&self, passphrase: &str) -> Result<Secret> {
+    pub fn open(&self, passphrase: &str) -> Result<Secret> {
         let salt = BASE64.decode(&self.salt)?;
         let Some(text) = sealer(passphrase, &salt)?.open(PLACE, &self.key) else {
             bail!("this is not the passphrase of the backup");
@@ -53,7 +53,7 @@ impl Wrapped {
 }
 
 /// The passphrase in a file: its first line.
-pub(crate) fn passphrase_in(path: &Path) -> Result<String> {
+pub fn passphrase_in(path: &Path) -> Result<String> {
     let shown = || path.display().to_string();
     let bytes = fs::read(path).with_context(shown)?;
     let text = text::decode(&bytes).with_context(shown)?;

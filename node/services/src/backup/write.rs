@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use umbel_core::{ids::ShardId, time::Timestamp};
-use umbel_http::operator::{BackupStream, Denied};
 
 use super::{
-    Wrapped,
     format::{End, Frame, Manifest, ShardEnd, ShardHead, given_up, opening},
+    passphrase::Wrapped,
 };
-use crate::operator::{Answer, Ask, Operations};
+use crate::cluster::{Answer, Ask, BackupStream, ClusterService, Denied};
 
 /// Frames between the reading and the client: a slow client slows the reading, not the cluster.
 const FRAMES_WAITING: usize = 4;
@@ -25,11 +24,11 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 const LAST_WORD_WITHIN: Duration = Duration::from_millis(200);
 
 /// The backup as a stream. An error ends it, and the file is then without its closing frame.
-pub(crate) fn stream(operations: Operations, key: Option<Wrapped>, now: Timestamp) -> BackupStream {
+pub fn stream(cluster: ClusterService, key: Option<Wrapped>, now: Timestamp) -> BackupStream {
     let (sender, receiver) = mpsc::channel(FRAMES_WAITING);
     // Detached: it ends with the receiver.
     drop(tokio::spawn(async move {
-        let writer = Writer { operations, sender };
+        let writer = Writer { cluster, sender };
         match writer.run(key, now).await {
             Ok(()) => tracing::info!("backup complete"),
             Err(Stop::Gone) => tracing::warn!("backup aborted: the client disconnected"),
@@ -59,15 +58,15 @@ enum Stop {
 }
 
 struct Writer {
-    operations: Operations,
+    cluster: ClusterService,
     sender: mpsc::Sender<Result<Bytes, Denied>>,
 }
 
 impl Writer {
     async fn run(&self, key: Option<Wrapped>, now: Timestamp) -> Result<(), Stop> {
-        let shards = self.operations.shard_count();
+        let shards = self.cluster.shard_count();
         let manifest = Manifest {
-            cluster: self.operations.cluster_id(),
+            cluster: self.cluster.cluster_id(),
             shards,
             created_at: now.millis(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -80,7 +79,7 @@ impl Writer {
         for shard in (0..shards).map(ShardId) {
             self.shard(shard).await?;
         }
-        if self.operations.has_catalog() {
+        if self.cluster.has_catalog() {
             self.shard(ShardId::META).await?;
         }
         self.frame(Frame::End(End { shards })).await
@@ -104,7 +103,7 @@ impl Writer {
     /// One try, from a head to an end or an abandonment.
     async fn attempt(&self, shard: ShardId) -> Result<(), Stop> {
         let failed = |why: &str| Stop::Failed(why.to_owned());
-        let owner = self.operations.owner(shard);
+        let owner = self.cluster.owner(shard);
         let node = owner.ok_or_else(|| failed("it has no owner"))?;
         // Of the meta group a new cluster needs only what people defined, and whom they refuse.
         let ask = if shard == ShardId::META {
@@ -112,7 +111,7 @@ impl Writer {
         } else {
             Ask::Cut(shard)
         };
-        let cut = match self.operations.ask_one(node, ask, CUT_WITHIN).await {
+        let cut = match self.cluster.ask_one(node, ask, CUT_WITHIN).await {
             Ok(Answer::Cut(cut)) => cut,
             Ok(_) => return Err(failed("unexpected response type")),
             Err(why) => return Err(Stop::Failed(why)),
@@ -129,7 +128,7 @@ impl Writer {
                 ticket: cut.ticket,
                 offset: bytes,
             };
-            let part = match self.operations.ask_one(node, ask, PART_WITHIN).await {
+            let part = match self.cluster.ask_one(node, ask, PART_WITHIN).await {
                 Ok(Answer::Part(part)) => part,
                 Ok(_) => return self.abandon("unexpected response type").await,
                 Err(why) => return self.abandon(&why).await,

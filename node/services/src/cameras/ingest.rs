@@ -1,85 +1,65 @@
 //! From the bytes of an upload to its event: received into a file that is thrown away, unpacked into the one that stays, and only
 //! then named by the event. Whatever ends before that leaves nothing.
 
-use std::{
-    collections::BTreeMap,
-    error::Error,
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-use axum::{
-    body::Body,
-    http::{HeaderMap, header},
-};
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use http_body_util::BodyDataStream;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use ring::hmac;
 use serde_json::Map;
-use tokio::{
-    sync::SemaphorePermit,
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::{task::spawn_blocking, time::sleep};
 use umbel_actors::{EditError, EventStore};
 use umbel_core::{
     camera::{self, Entry},
+    device::Presence,
     event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
     ids::DeviceId,
 };
-use umbel_media::{ArchiveError, MediaError, Upload, unpack};
+use umbel_media::{ArchiveError, Upload, unpack};
 
-use super::{NoSecret, Port};
+use super::{CameraService, secrets::NoSecret};
 use crate::{
-    events::Events,
-    problem::{Kind, Problem},
+    error::{Kind, ServiceError},
+    events::EventService,
 };
 
 /// The member of an event's data that has the name of its recording, also when that is not kept any more.
-pub(crate) const RECORDING_FILE: &str = "recording_filename";
+pub const RECORDING_FILE: &str = "recording_filename";
 /// The one with the type that an upload named. `activity/start` knows better, if it comes.
-pub(crate) const UPLOADED_AS: &str = "upload_activity_type";
+pub const UPLOADED_AS: &str = "upload_activity_type";
 /// How long it is waited for, before that type becomes the event's for good.
 const START_WITHIN: Duration = Duration::from_secs(5);
-/// How long a sender may pause.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// What the reader of a form may hold, or pass over.
-const BESIDE_FILE_BYTES_MAX: usize = 1 << 20;
 /// Recordings that name one event and contradict each other.
 const RECORDINGS_MAX: u32 = 32;
 /// Of AES.
 const BLOCK_BYTES: u64 = 16;
 
 /// Whose an upload is.
-pub(super) struct About {
+pub struct About {
     camera: DeviceId,
-    pub(super) event: EventId,
+    pub event: EventId,
     activity: Option<String>,
     file_name: String,
 }
 
 impl About {
     /// A file that names no event in any way is one of its own, called by something `unique`.
-    pub(super) fn new(
+    pub fn new(
         camera: DeviceId,
         event: Option<String>,
         activity: Option<String>,
         file_name: &str,
         unique: &dyn fmt::Display,
-    ) -> Result<Self, Problem> {
+    ) -> Result<Self, ServiceError> {
         let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
         if matches!(event.as_deref(), Some("." | "..")) {
             let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
-            return Err(Problem::new(Kind::InvalidRequest).with_detail(detail));
+            return Err(ServiceError::new(Kind::InvalidRequest).with_detail(detail));
         }
         let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
         let invalid = |error| {
-            Problem::new(Kind::InvalidRequest).with_detail(format!("invalid event ID: {error}"))
+            ServiceError::new(Kind::InvalidRequest)
+                .with_detail(format!("invalid event ID: {error}"))
         };
         Ok(Self {
             camera,
@@ -113,56 +93,7 @@ impl About {
     }
 }
 
-/// Why a body did not come whole, as an error that the reader of forms can pass on.
-#[derive(Debug)]
-pub(super) struct Failure(pub(super) Problem);
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.kind.title())
-    }
-}
-
-impl Error for Failure {}
-
-/// The bytes of a body, until its sender falls silent.
-pub(super) fn chunks(body: &mut Body) -> impl Stream<Item = Result<Bytes, Problem>> + Send {
-    stream::try_unfold(BodyDataStream::new(body), async |mut chunks| {
-        let chunk = timeout(SILENCE_MAX, chunks.next()).await;
-        let chunk = chunk.map_err(|_elapsed| Problem::new(Kind::RequestTimeout))?;
-        let chunk = chunk
-            .transpose()
-            .map_err(|_broken| MediaError::Incomplete)?;
-        Ok(chunk.map(|chunk| (chunk, chunks)))
-    })
-}
-
-/// Bytes of a form that were read and are not its file's. Its reader keeps a preamble or a head of any length in memory.
-#[derive(Default)]
-pub(super) struct BesideFile(AtomicUsize);
-
-impl BesideFile {
-    pub(super) fn bound(
-        &self,
-        chunks: impl Stream<Item = Result<Bytes, Problem>> + Send,
-    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send {
-        chunks.map(move |chunk| {
-            let chunk = chunk.map_err(Failure)?;
-            if self.0.fetch_add(chunk.len(), Relaxed) > BESIDE_FILE_BYTES_MAX {
-                let detail = "the form has more than 1 MiB of data beside its file";
-                return Err(Failure(Problem::new(Kind::TooLarge).with_detail(detail)));
-            }
-            Ok(chunk)
-        })
-    }
-
-    /// So many were the file's after all.
-    pub(super) fn credit(&self, bytes: usize) {
-        self.0.fetch_sub(bytes, Relaxed);
-    }
-}
-
-impl From<ArchiveError> for Problem {
+impl From<ArchiveError> for ServiceError {
     fn from(error: ArchiveError) -> Self {
         let kind = match error {
             ArchiveError::Media(error) => return error.into(),
@@ -193,10 +124,10 @@ async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: Stri
 /// A part of the event that can take a recording: its own, or else `{event}-2` and so on, with the type and time of the first. An
 /// event keeps the first file of each name, and a camera deletes what it was answered 200 for.
 async fn fitting_event(
-    events: &Events,
+    events: &EventService,
     about: &About,
     new: &BTreeMap<String, Attachment>,
-) -> Result<Part, Problem> {
+) -> Result<Part, ServiceError> {
     let mut first = None;
     let later =
         (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
@@ -214,13 +145,13 @@ async fn fitting_event(
             });
         }
     }
-    Err(Problem::new(Kind::Conflict).with_detail("the event already has too many recordings"))
+    Err(ServiceError::new(Kind::Conflict).with_detail("the event already has too many recordings"))
 }
 
 /// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
 /// compared. What cannot be read counts as another.
 async fn agree(
-    events: &Events,
+    events: &EventService,
     kept: &BTreeMap<String, Attachment>,
     new: &BTreeMap<String, Attachment>,
 ) -> bool {
@@ -248,55 +179,50 @@ async fn agree(
     true
 }
 
-impl Port {
-    pub(super) async fn upload_key(&self) -> Result<hmac::Key, Problem> {
-        let key = self.secrets.upload_key().await;
-        key.map_err(|(NoSecret::Missing(why) | NoSecret::Unavailable(why))| {
-            Problem::new(Kind::NoQuorum).with_detail(why)
-        })
+impl CameraService {
+    /// The id of a camera that is let in. Devices that are something else are not: their events are nobody's to add to from here.
+    pub async fn admit(&self, said: &str) -> Result<DeviceId, ServiceError> {
+        let unknown = || {
+            let shown = umbel_core::json::shown(said);
+            ServiceError::not_found("camera", &shown)
+        };
+        let id = camera::id(said).ok_or_else(unknown)?;
+        let is_admitted = match self.services.devices.get(&id).await? {
+            Some(device) => {
+                let (record, attributes) = (&device.record, &device.record.attributes);
+                let is_blank =
+                    attributes.device_type.is_none() && record.presence == Presence::Never;
+                (self.settings.admits_all || record.listed)
+                    && (camera::is_camera(attributes) || is_blank)
+            },
+            None => self.settings.admits_all,
+        };
+        is_admitted.then_some(id).ok_or_else(unknown)
     }
 
-    /// A place among the uploads, for one that does not say itself that it is too large.
-    pub(super) fn slot(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Problem> {
-        let length = headers.get(header::CONTENT_LENGTH);
-        let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        let max = self.settings.upload_bytes_max;
-        if length.is_some_and(|length| length > max) {
-            return Err(MediaError::TooLarge(max).into());
-        }
-        self.uploads.try_acquire().map_err(|_full| {
-            Problem::new(Kind::Overloaded)
-                .with_detail("this node has reached its upload limit, `cameras.uploads_max`")
-        })
-    }
-
-    /// Writes a file to the disk as it comes. It is nobody's, and never stays.
-    pub(super) async fn receive(
-        &self,
-        bytes: impl Stream<Item = Result<Bytes, Problem>>,
-    ) -> Result<Upload, Problem> {
+    /// Opens the temporary file that receives an upload.
+    pub async fn begin_upload(&self) -> Result<Upload, ServiceError> {
         let nobody =
-            DeviceId::parse(camera::PROFILE).map_err(|_odd| Problem::new(Kind::Internal))?;
-        let events = Events::of(self.backend.as_ref())?;
+            DeviceId::parse(camera::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
+        let events = EventService::of(&self.services)?;
         let file = events
             .media()
             .upload(&nobody, self.settings.upload_bytes_max)
             .await?;
-        let mut cause = None;
-        let received = file
-            .receive(bytes.map_err(|problem| cause = Some(problem)))
-            .await;
-        let file = received.map_err(|error| cause.unwrap_or_else(|| error.into()))?;
-        if file.bytes() == 0 {
-            return Err(Problem::new(Kind::InvalidRequest).with_detail("the file is empty"));
-        }
         Ok(file)
     }
 
+    pub async fn upload_key(&self) -> Result<hmac::Key, ServiceError> {
+        let key = self.secrets.upload_key().await;
+        key.map_err(|(NoSecret::Missing(why) | NoSecret::Unavailable(why))| {
+            ServiceError::new(Kind::NoQuorum).with_detail(why)
+        })
+    }
+
     /// Returns when the files are durable, and their event is replicated.
-    pub(super) async fn store(&self, about: &About, file: Upload) -> Result<(), Problem> {
+    pub async fn store(&self, about: &About, file: Upload) -> Result<(), ServiceError> {
         let (events, max) = (
-            Events::of(self.backend.as_ref())?,
+            EventService::of(&self.services)?,
             self.settings.upload_bytes_max,
         );
         let turn = Arc::clone(&self.unpacking).acquire_owned().await;
@@ -307,7 +233,7 @@ impl Port {
         });
         let (kept, entries) = unpacked
             .await
-            .map_err(|_panic| Problem::new(Kind::Internal))??;
+            .map_err(|_panic| ServiceError::new(Kind::Internal))??;
         self.register(&about.camera).await?;
         let kept = kept.finish().await?;
         let mut part = fitting_event(&events, about, &kept.attachments).await?;
@@ -316,14 +242,14 @@ impl Port {
         let unconfirmed = about.activity.clone().filter(|_| part.kind.is_none());
         let parts = vec![(part, Some(kept))];
         match events.write(&about.camera, parts).await?.as_deref() {
-            None => Err(Problem::not_found("camera", about.camera.as_str())),
+            None => Err(ServiceError::not_found("camera", about.camera.as_str())),
             Some([Outcome::Rejected(why)]) => {
                 let kind = if why.is_full() {
                     Kind::StorageFull
                 } else {
                     Kind::TooLarge
                 };
-                Err(Problem::new(kind).with_detail(why.to_string()))
+                Err(ServiceError::new(kind).with_detail(why.to_string()))
             },
             Some(_) => {
                 if let Some(kind) = unconfirmed {
@@ -336,13 +262,13 @@ impl Port {
     }
 
     /// A camera may upload before it has ever connected.
-    async fn register(&self, id: &DeviceId) -> Result<(), Problem> {
+    async fn register(&self, id: &DeviceId) -> Result<(), ServiceError> {
         let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, camera::PROFILE));
-        let written = match self.backend.device(id).await? {
+        let written = match self.services.devices.get(id).await? {
             Some(device) if camera::is_camera(&device.record.attributes) => return Ok(()),
-            Some(_) => self.backend.patch_device(id, typed, None).await,
-            None if self.settings.admits_all => self.backend.create_device(id, typed).await,
-            None => return Err(Problem::not_found("camera", id.as_str())),
+            Some(_) => self.services.devices.patch(id, typed, None).await,
+            None if self.settings.admits_all => self.services.devices.create(id, typed).await,
+            None => return Err(ServiceError::not_found("camera", id.as_str())),
         };
         match written {
             Ok(_) | Err(EditError::Exists) => Ok(()),

@@ -14,12 +14,11 @@ use umbel_core::{
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_http::camera_port::{Credentials, NoSecret, Secrets};
 use umbel_pki::{NewKey, Period, certificate_id, load_certificates};
 
 use crate::{
-    authorities::{Desk, Sealer, Vault, Wish},
-    certificates::read,
+    catalog::Sealer,
+    certificates::{CertificateIssuer, Vault, Wish, read},
 };
 
 /// The profile lets in who shows this.
@@ -32,8 +31,8 @@ const PLACE: &str = "cameras/certificate";
 const UPLOADS: &[u8] = b"umbel/camera-uploads";
 
 /// See [`Secrets`].
-pub(crate) struct CameraSecrets {
-    desk: Arc<Desk>,
+pub struct CameraSecrets {
+    issuer: Arc<CertificateIssuer>,
     vault: Arc<dyn Vault>,
     /// The file of those who cameras are to trust.
     ca: PathBuf,
@@ -54,9 +53,9 @@ fn unavailable(why: impl ToString) -> NoSecret {
 }
 
 impl CameraSecrets {
-    pub(crate) fn new(desk: Arc<Desk>, vault: Arc<dyn Vault>, ca: PathBuf) -> Self {
+    pub fn new(issuer: Arc<CertificateIssuer>, vault: Arc<dyn Vault>, ca: PathBuf) -> Self {
         Self {
-            desk,
+            issuer,
             vault,
             ca,
             making: Mutex::default(),
@@ -73,7 +72,7 @@ impl CameraSecrets {
     async fn pair(&self) -> Result<Pair, NoSecret> {
         let cipher = Sealer::new(&self.cluster_key().await?);
         let cipher = cipher.ok_or_else(|| unavailable("the sealing key cannot be used"))?;
-        let values = self.desk.router.kv().map_err(unavailable)?;
+        let values = self.issuer.router.kv().map_err(unavailable)?;
         let good = |sealed: Option<&str>| {
             let pair = serde_json::from_str(&cipher.open(PLACE, sealed?)?).ok();
             pair.filter(|pair| self.is_good(pair))
@@ -100,7 +99,7 @@ impl CameraSecrets {
         let Ok(der) = CertificateDer::from_pem_slice(pair.certificate.as_bytes()) else {
             return false;
         };
-        let (access, now) = (&self.desk.access, self.desk.signers.now());
+        let (access, now) = (&self.issuer.access, self.issuer.signers.now());
         Period::of(&der).is_ok_and(|period| now < period.renewal_due())
             && !access.has_revoked(&certificate_id(&der).to_string())
             && access.authorities().judge(&[der], now).is_ok()
@@ -111,7 +110,7 @@ impl CameraSecrets {
         let name = DeviceId::parse(COMMON_NAME).map_err(unavailable)?;
         let key = spawn_blocking(|| NewKey::make(KeyKind::Rsa2048)).await;
         let key = key.map_err(unavailable)?.map_err(unavailable)?;
-        let issued = self.desk.signers.sign(&Wish {
+        let issued = self.issuer.signers.sign(&Wish {
             device: Some(&name),
             request: Some(&key.request().map_err(unavailable)?),
             authority: None,
@@ -129,7 +128,7 @@ impl CameraSecrets {
             ..row.map_err(unavailable)?
         };
         let row = self
-            .desk
+            .issuer
             .router
             .put_certificate(row, Expect::Anything)
             .await;
@@ -141,10 +140,9 @@ impl CameraSecrets {
         };
         Ok((pair, row.not_after))
     }
-}
 
-impl Secrets for CameraSecrets {
-    fn credentials(&self) -> BoxFuture<'_, Result<Credentials, NoSecret>> {
+    /// What cameras connect with.
+    pub fn credentials(&self) -> BoxFuture<'_, Result<Credentials, NoSecret>> {
         Box::pin(async move {
             let file = self.ca.clone();
             // Written anew from what was read: a key may lie in the same file.
@@ -162,15 +160,36 @@ impl Secrets for CameraSecrets {
         })
     }
 
-    fn used(&self) -> Result<KvStore, Refused> {
-        self.desk.router.kv()
+    /// Where it is noted which of them were used.
+    pub fn used(&self) -> Result<KvStore, Refused> {
+        self.issuer.router.kv()
     }
 
-    fn upload_key(&self) -> BoxFuture<'_, Result<hmac::Key, NoSecret>> {
+    /// What upload addresses are signed with.
+    pub fn upload_key(&self) -> BoxFuture<'_, Result<hmac::Key, NoSecret>> {
         Box::pin(async move {
             let key = hmac::Key::new(hmac::HMAC_SHA256, self.cluster_key().await?.expose());
             let derived = hmac::sign(&key, UPLOADS);
             Ok(hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()))
         })
     }
+}
+
+/// What a camera connects to MQTT with, in PEM. There is no `Debug`, because of the key.
+pub struct Credentials {
+    /// The certificate of all cameras.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
+    /// Who signed the broker's certificate.
+    pub ca: String,
+}
+
+/// Why there are no secrets for cameras.
+#[derive(Debug)]
+pub enum NoSecret {
+    /// Until an operator does what this says.
+    Missing(String),
+    /// For now.
+    Unavailable(String),
 }

@@ -33,10 +33,9 @@ use umbel_core::{
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_http::{events::Events, port::Backend};
 use umbel_notify::{Chat, Picture, Post};
 
-use crate::alerts::Sender;
+use crate::{Services, alerts::Sender, events::EventService};
 
 /// How long a message waits for its picture.
 const PICTURE_WITHIN: Duration = Duration::from_secs(4);
@@ -75,7 +74,7 @@ type Subject = (Name, DeviceId, EventId);
 /// Who writes to chats.
 struct Telegram {
     router: FleetRouter,
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     catalog: Arc<CatalogStore>,
     sender: Arc<Sender>,
     /// By channel, with the revision that each was opened for.
@@ -90,12 +89,12 @@ struct Line {
 }
 
 /// Speaks for the cameras that this node owns, as long as the handle is there.
-pub(crate) fn start(
-    router: &FleetRouter,
-    backend: Arc<dyn Backend>,
-    catalog: Arc<CatalogStore>,
-    sender: Arc<Sender>,
-) -> AbortOnDropHandle<()> {
+pub fn start(services: Arc<Services>) -> AbortOnDropHandle<()> {
+    let router = services.fleet.clone();
+    let (catalog, sender) = (
+        Arc::clone(&services.catalog.store),
+        Arc::clone(&services.alerts.sender),
+    );
     describe_counter!(
         DROPPED,
         "Camera notifications dropped because delivery failed or the queue was full"
@@ -109,7 +108,7 @@ pub(crate) fn start(
     router.observe_presence(observer);
     let telegram = Telegram {
         router: router.clone(),
-        backend,
+        services,
         catalog,
         sender,
         chats: Mutex::default(),
@@ -273,7 +272,7 @@ impl Telegram {
             .router
             .kv()
             .ok()
-            .filter(|_| self.backend.shared_now() < until)?;
+            .filter(|_| self.services.clock.shared() < until)?;
         let key = format!("telegram/{channel}/{camera}/{id}");
         let remember = async |before: Option<&str>, next: &str| {
             let swap = || async {
@@ -352,7 +351,7 @@ impl Telegram {
         let attachment = attachment.filter(|one| one.size <= PICTURE_BYTES_MAX);
         let attachment =
             attachment.ok_or_else(|| Failure::permanent("there is no picture that fits"))?;
-        let events = Events::of(self.backend.as_ref()).map_err(transient)?;
+        let events = EventService::of(&self.services).map_err(transient)?;
         Ok(Picture {
             bytes: events.read(&attachment).await.map_err(transient)?,
             content_type: attachment.content_type,
@@ -361,7 +360,7 @@ impl Telegram {
 
     /// What people call a device, if it is a camera.
     async fn name(&self, camera: &DeviceId) -> Result<Option<String>, Failure> {
-        let device = self.backend.device(camera).await.map_err(transient)?;
+        let device = self.services.devices.get(camera).await.map_err(transient)?;
         // Its site tells of it.
         let device = device.filter(|one| one.record.evidence != Evidence::Site);
         let attributes = device.as_ref().map(|device| &device.record.attributes);

@@ -24,11 +24,11 @@ const ACTIVITIES: [&str; 6] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ticket(u128);
+pub struct Ticket(u128);
 
 impl Ticket {
     /// One for the parts of a path.
-    pub(super) fn issue(
+    pub fn issue(
         key: &hmac::Key,
         parts: [&str; 3],
         now: Timestamp,
@@ -43,22 +43,22 @@ impl Ticket {
         Self(front).signed(key, parts)
     }
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let ticket = Self(u128::from_str_radix(&text.replace('-', ""), 16).ok()?);
         (ticket.to_string() == text).then_some(ticket)
     }
 
     /// Whether it was issued for these parts of a path.
-    pub(super) fn is_for(self, key: &hmac::Key, parts: [&str; 3]) -> bool {
+    pub fn is_for(self, key: &hmac::Key, parts: [&str; 3]) -> bool {
         self.signed(key, parts) == self
     }
 
-    pub(super) fn ends_at(self) -> Timestamp {
+    pub fn ends_at(self) -> Timestamp {
         Timestamp::from_millis((self.0 >> 96) as u64 * 1000)
     }
 
     /// The type of activity that it was issued for.
-    pub(super) fn activity(self) -> Option<&'static str> {
+    pub fn activity(self) -> Option<&'static str> {
         let wanted = (self.0 >> 64) & 0b111;
         let known = (1_u128..)
             .zip(ACTIVITIES)

@@ -9,11 +9,11 @@ use umbel_core::{catalog::Authority, cluster::Secret};
 const FORMAT: &str = "1:";
 
 /// Seals and opens texts. A sealed text opens only at the place that it was sealed for.
-pub(crate) struct Sealer(LessSafeKey);
+pub struct Sealer(LessSafeKey);
 
 impl Sealer {
     /// With the key of the cluster; `None` if it is none.
-    pub(crate) fn new(key: &Secret) -> Option<Self> {
+    pub fn new(key: &Secret) -> Option<Self> {
         let key = UnboundKey::new(&CHACHA20_POLY1305, key.expose()).ok()?;
         Some(Self(LessSafeKey::new(key)))
     }
@@ -32,7 +32,7 @@ impl Sealer {
     }
 
     /// The text; `None` if it was sealed with another key, for another place, or changed since.
-    pub(crate) fn open(&self, place: &str, sealed: &str) -> Option<String> {
+    pub fn open(&self, place: &str, sealed: &str) -> Option<String> {
         let digits = sealed.strip_prefix(Authority::SEALED)?;
         let bytes = BASE64.decode(digits.strip_prefix(FORMAT)?).ok()?;
         let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;

@@ -2,24 +2,23 @@
 //! are in [`sealed`].
 
 use thiserror::Error;
-use umbel_core::catalog::{
-    Change, Decision, Kind, Name, Resource, Verb, decide,
-    sealed::{self, Cipher},
+use umbel_core::{
+    catalog::{
+        Change, Decision, Kind, Name, Resource, Verb, decide,
+        sealed::{self, Cipher},
+    },
+    time::Timestamp,
 };
-use umbel_core::time::Timestamp;
-use umbel_http::catalog::Refused;
 
-use crate::{
-    authorities::{Sealer, Vault},
-    catalog::refused,
-};
+use super::{Refused, encryption::Sealer, refused};
+use crate::certificates::Vault;
 
 /// A secret does not open with the key of this cluster.
 #[derive(Clone, Copy, Debug, Error)]
 #[error(
     "`{0}` was encrypted by another cluster or for another address, as after a restore from a backup without a passphrase: apply it again"
 )]
-pub(crate) struct Unopened(&'static str);
+pub struct Unopened(&'static str);
 
 impl Cipher for Sealer {
     fn seal(&self, context: &str, plain: &str) -> Option<String> {
@@ -32,7 +31,7 @@ impl Cipher for Sealer {
 }
 
 /// A change as it may be written down. Its kind checks it while its secrets are plain.
-pub(crate) async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Refused> {
+pub async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Refused> {
     if change.kind.destination().is_empty() || change.verb == Verb::Delete {
         return Ok(change);
     }
@@ -51,7 +50,7 @@ pub(crate) async fn seal(vault: &dyn Vault, change: Change) -> Result<Change, Re
 }
 
 /// The resource with its secrets plain. The key may come to a node a moment after the resource.
-pub(crate) fn opened(
+pub fn opened(
     vault: &dyn Vault,
     kind: Kind,
     name: &Name,

@@ -2,13 +2,12 @@
 
 use rustls::pki_types::CertificateDer;
 use umbel_core::catalog::{Name, Recipe};
-use umbel_http::enrolment::Door;
 use umbel_pki::{certificate_id, template_of_claim, verify_client};
 
-use super::Desk;
+use super::{issuance::Door, issuer::CertificateIssuer};
 use crate::identity::Invalid;
 
-impl Desk {
+impl CertificateIssuer {
     /// Passes a certificate for bootstrap that is good now for this template, or for doors without one.
     pub(super) fn check_claim(
         &self,

@@ -3,13 +3,6 @@
 //! A key comes in once, over the API or from the folder of a new cluster's first node, and is sealed before it goes anywhere
 //! ([`sealing`]). Which authority signs for whom follows from what the catalog says of them ([`choice`]).
 
-mod choice;
-mod desk;
-mod incoming;
-mod registrar;
-mod sealing;
-mod site;
-
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -26,18 +19,11 @@ use umbel_core::{
 };
 use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};
 
-use self::choice::{choose, for_bootstrap};
-pub(crate) use self::sealing::Sealer;
-pub(crate) use self::{
-    choice::Known,
-    desk::Desk,
-    registrar::Registrar,
-    site::{OF_LINK, OF_RETIRED},
-};
-use crate::{identity::Authorities, people::Records};
+use super::ca_selection::{Known, choose, for_bootstrap};
+use crate::{catalog::Sealer, identity::Authorities, users::Records};
 
 /// What authorities need of the cluster.
-pub(crate) trait Vault: Records {
+pub trait Vault: Records {
     /// The key that seals secrets, if there is one.
     fn known_sealing_key(&self) -> Option<Secret>;
     /// The key that seals secrets, made if there is none.
@@ -56,34 +42,34 @@ impl Vault for CatalogStore {
 
 /// What is to be signed.
 #[derive(Debug)]
-pub(crate) struct Wish<'a> {
+pub struct Wish<'a> {
     /// Whose certificate it will be; none if the device gets its name later.
-    pub(crate) device: Option<&'a DeviceId>,
+    pub device: Option<&'a DeviceId>,
     /// The key that the device has; without one a key is made.
-    pub(crate) request: Option<&'a SigningRequest>,
+    pub request: Option<&'a SigningRequest>,
     /// Who is to sign; without a name it follows from the site.
-    pub(crate) authority: Option<&'a Name>,
+    pub authority: Option<&'a Name>,
     /// Where the device is.
-    pub(crate) site: Option<&'a str>,
+    pub site: Option<&'a str>,
     /// For how long it is to be good.
-    pub(crate) life: Duration,
+    pub life: Duration,
 }
 
 /// A certificate for a device. There is no `Debug`, because of the key.
-pub(crate) struct Issued {
+pub struct Issued {
     /// The certificate.
-    pub(crate) certificate: Signed,
+    pub certificate: Signed,
     /// The key, if it was made here. It is told once and kept nowhere.
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     /// Who signed.
-    pub(crate) authority: Name,
+    pub authority: Name,
     /// The certificate of who signed.
-    pub(crate) issuer: CertificateDer<'static>,
+    pub issuer: CertificateDer<'static>,
 }
 
 /// Why nothing was signed.
 #[derive(Debug, Error)]
-pub(crate) enum SignError {
+pub enum SignError {
     /// Nobody can sign this.
     #[error(
         "no CA in the catalog can sign for {0}: create one with `umbel ca create NAME`, or import one with `umbel ca import NAME`"
@@ -109,16 +95,16 @@ pub(crate) enum SignError {
 }
 
 /// Signs with the authorities of the catalog.
-pub(crate) struct Signers {
-    vault: Arc<dyn Vault>,
-    clock: Arc<dyn Clock>,
-    trusted: Authorities,
+pub struct Signers {
+    pub(super) vault: Arc<dyn Vault>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) trusted: Authorities,
     known: Mutex<Arc<Vec<Known>>>,
 }
 
 impl Signers {
     /// `trusted` are those whose devices are let in.
-    pub(crate) fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted: Authorities) -> Self {
+    pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted: Authorities) -> Self {
         Self {
             vault,
             clock,
@@ -128,7 +114,7 @@ impl Signers {
     }
 
     /// Signs a certificate for a device.
-    pub(crate) fn sign(&self, wish: &Wish<'_>) -> Result<Issued, SignError> {
+    pub fn sign(&self, wish: &Wish<'_>) -> Result<Issued, SignError> {
         let now = self.clock.wall();
         let all = self.authorities();
         let trusts = |certificate: &CertificateDer<'_>| self.trusted.has(certificate);
@@ -163,7 +149,7 @@ impl Signers {
     }
 
     /// Renews the certificate of a server. `None` if it was signed by nobody whose key is here.
-    pub(crate) fn renew_server(
+    pub fn renew_server(
         &self,
         certificate: &CertificateDer<'_>,
     ) -> Option<Result<Signed, SignError>> {
@@ -183,11 +169,7 @@ impl Signers {
     }
 
     /// Signs a certificate that asks for identities by one template, for so long; with it comes its key.
-    pub(crate) fn claim(
-        &self,
-        template: &Name,
-        life: Duration,
-    ) -> Result<(Signed, String), SignError> {
+    pub fn claim(&self, template: &Name, life: Duration) -> Result<(Signed, String), SignError> {
         let now = self.clock.wall();
         let all = self.authorities();
         let chosen = for_bootstrap(&all, now).ok_or(SignError::NoBootstrap)?;
@@ -196,7 +178,7 @@ impl Signers {
     }
 
     /// The authorities as the catalog has them now. What did not change keeps its key opened.
-    pub(crate) fn authorities(&self) -> Arc<Vec<Known>> {
+    pub fn authorities(&self) -> Arc<Vec<Known>> {
         let mut known = self.known.lock();
         let mut fresh = None;
         self.vault.read(&mut |catalog| {
@@ -215,7 +197,7 @@ impl Signers {
         Arc::clone(&known)
     }
 
-    fn signer(&self, known: &Known) -> Result<Arc<Signer>, SignError> {
+    pub(super) fn signer(&self, known: &Known) -> Result<Arc<Signer>, SignError> {
         if let Some(signer) = known.signer.get() {
             return Ok(Arc::clone(signer));
         }
@@ -227,12 +209,12 @@ impl Signers {
     }
 
     /// Now, as certificates have it.
-    pub(crate) fn now(&self) -> Timestamp {
+    pub fn now(&self) -> Timestamp {
         self.clock.wall()
     }
 
     /// Shows what people defined.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Catalog) -> Option<T>) -> Option<T> {
+    pub fn read<T>(&self, read: impl FnOnce(&Catalog) -> Option<T>) -> Option<T> {
         let (mut read, mut found) = (Some(read), None);
         self.vault.read(&mut |catalog| {
             found = read.take().and_then(|read| read(catalog));
@@ -260,7 +242,7 @@ impl Signers {
         Sealer::new(&key).ok_or_else(|| "the cluster's sealing key is invalid".to_owned())
     }
 
-    fn open(&self, name: &Name, sealed: &str) -> Option<String> {
+    pub(super) fn open(&self, name: &Name, sealed: &str) -> Option<String> {
         let key = self.vault.known_sealing_key()?;
         Sealer::new(&key)?.open(&place(name), sealed)
     }
@@ -279,6 +261,6 @@ fn read(catalog: &Catalog, before: &[Known]) -> Vec<Known> {
 }
 
 /// Where a key is sealed for.
-fn place(name: &Name) -> String {
+pub(super) fn place(name: &Name) -> String {
     format!("authority/{name}/key")
 }

@@ -7,11 +7,13 @@ use umbel_core::{
     catalog::{Authority, Change, Conditions, Fault, Kind, Name, Rejected, SHOWN, Verb, members},
     json::{Json, Members, write_value},
 };
-use umbel_http::catalog::Refused;
 use umbel_pki::{CERTIFICATE_FILE, KEY_FILE, Signer};
 
-use super::{Known, Signers, place, sealing::Sealer};
-use crate::catalog::refused;
+use super::{
+    ca::{Signers, place},
+    ca_selection::Known,
+};
+use crate::catalog::{Refused, Sealer, refused};
 
 /// What the authority of a new cluster is called.
 const FIRST: &str = "default";

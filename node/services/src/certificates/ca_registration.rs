@@ -6,24 +6,23 @@ use umbel_core::{
     catalog::{FirstConnect, Name},
     certificate::CertificateId,
 };
-use umbel_http::catalog::Refused;
 use umbel_pki::{Issuers, certificate_id};
 
-use super::{Signers, choice::Known};
-use crate::catalog::refused;
+use super::{ca::Signers, ca_selection::Known};
+use crate::catalog::{Refused, refused};
 
 /// What the key of the cluster signs for it, and for nothing else.
 const REGISTRATION_CODE: &[u8] = b"umbel/registration-code";
 
 /// An authority whose certificates are good only if they are on record.
 #[derive(Clone, Debug)]
-pub(crate) struct Registrar {
+pub struct Registrar {
     /// What it is called in the catalog.
-    pub(crate) name: Name,
+    pub name: Name,
     /// Its own certificate.
-    pub(crate) id: CertificateId,
+    pub id: CertificateId,
     /// What it says of newcomers.
-    pub(crate) first_connect: FirstConnect,
+    pub first_connect: FirstConnect,
 }
 
 impl Signers {

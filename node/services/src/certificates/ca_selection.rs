@@ -9,15 +9,15 @@ use umbel_core::{
 };
 use umbel_pki::{Issuers, Moment, Period, Signer};
 
-use super::{OF_LINK, registrar::issuers};
+use super::{ca_registration::issuers, site_ca::OF_LINK};
 
 /// An authority of the catalog, read.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
-    pub(crate) name: Name,
+pub struct Known {
+    pub name: Name,
     revision: u64,
-    pub(crate) authority: Authority,
-    pub(crate) certificate: CertificateDer<'static>,
+    pub authority: Authority,
+    pub certificate: CertificateDer<'static>,
     pub(super) period: Period,
     /// Itself, if what it signed has to be on record.
     pub(super) registers: Option<Arc<Issuers>>,

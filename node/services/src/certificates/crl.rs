@@ -7,15 +7,14 @@ use umbel_core::{
     certificate::{Filter, Status},
     time::Timestamp,
 };
-use umbel_http::enrolment::Unsigned;
 use umbel_pki::{LIST_LIFE, Listed, certificate_id};
 
-use super::{super::SignError, Desk};
+use super::{ca::SignError, issuance::Unsigned, issuer::CertificateIssuer};
 
 /// Certificates that are read at once.
 const PAGE: usize = 1_000;
 
-impl Desk {
+impl CertificateIssuer {
     /// Who is refused now, and who was until a while ago: every list has to name a certificate until one that was made after
     /// its end is there.
     pub(super) async fn refused(&self, authority: &Name) -> Result<Vec<u8>, Unsigned> {

@@ -12,7 +12,7 @@ use umbel_core::{
 };
 use umbel_pki::certificate_id;
 
-use super::{CertificateDesk, read};
+use super::{CertificateService, parse::read};
 use crate::identity::AccessControl;
 
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 const BATCH: usize = 256;
 
 /// Runs until it is dropped.
-pub(crate) async fn record_all(desk: &CertificateDesk, access: &AccessControl) {
+pub(super) async fn record_all(desk: &CertificateService, access: &AccessControl) {
     let queue = access.first_uses();
     loop {
         let batch = queue.take(BATCH);
@@ -45,7 +45,7 @@ pub(crate) async fn record_all(desk: &CertificateDesk, access: &AccessControl) {
     }
 }
 
-impl CertificateDesk {
+impl CertificateService {
     async fn record(
         &self,
         leaf: &CertificateDer<'_>,

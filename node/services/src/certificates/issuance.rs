@@ -1,4 +1,4 @@
-//! What doors for new devices ask of those who sign: one narrow trait. And what the door over MQTT asks of us: [`claim`].
+//! Requests, results and errors of certificate issuance.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,14 +9,12 @@ use umbel_actors::Refused;
 use umbel_core::{
     catalog::Name,
     certificate::{self, Status},
-    device::Admission,
     ids::DeviceId,
     time::Timestamp,
 };
-use umbel_pki::{NewKey, SigningRequest};
+use umbel_pki::SigningRequest;
 
-pub use crate::api::{Declined, claim};
-use crate::port::BoxFuture;
+use crate::error::{Kind, ServiceError};
 
 /// Requests for an identity, by `outcome`: accepted, waiting, or the code of the refusal.
 pub const REQUESTS: &str = "umbel_provisioning_requests_total";
@@ -57,79 +55,20 @@ impl Door {
     }
 }
 
-/// Signs certificates of devices, and knows what is good for getting one.
-pub trait Enrolment: Send + Sync + 'static {
-    /// Whether a certificate is there for enrolment and good now. The chain, leaf first, was verified when its TLS session
-    /// began.
-    fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String>;
-    /// Whether a listener or a profile accepts this common name for many devices.
-    fn is_shared_name(&self, common_name: &str) -> bool;
-    /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.
-    fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>>;
-    /// Which devices are admitted.
-    fn admission(&self) -> Admission;
-    /// Whom devices are to trust: who signed the certificates of servers and of devices.
-    fn authorities(&self) -> Vec<CertificateDer<'static>>;
-    /// Where devices speak MQTT with their certificate.
-    fn mqtt_port(&self) -> Option<u16>;
-    /// The certificate chain of that listener, leaf first.
-    fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>>;
-    /// The port of the HTTPS API.
-    fn api_port(&self) -> Option<u16>;
-    /// Generates a key of the type that the site's CA specifies.
-    fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>>;
-    /// Who of an authority's devices is refused, as a revocation list (RFC 5280, DER).
-    fn revocation_list<'a>(
-        &'a self,
-        authority: &'a Name,
-    ) -> BoxFuture<'a, Result<Vec<u8>, Unsigned>>;
-    /// What whoever brings an authority has it sign, to show that they have its key: the same on all nodes.
-    fn registration_code(&self) -> BoxFuture<'_, Result<String, Unsigned>>;
-    /// Devices of this node that have just enrolled.
-    fn fresh(&self) -> &Fresh;
-    /// Signs a certificate.
-    fn sign(&self, order: Order) -> BoxFuture<'_, Result<Certificate, Unsigned>>;
-    /// The certificate that a device has for the key of this request, if it is good.
-    fn given<'a>(
-        &'a self,
-        device: &'a DeviceId,
-        request: &'a SigningRequest,
-    ) -> BoxFuture<'a, Result<Option<CertificateDer<'static>>, Unsigned>>;
-    /// Makes a certificate that is nobody's yet, for the key of a request or one that is made for it.
-    fn make(
-        &self,
-        request: Option<SigningRequest>,
-        status: Status,
-        door: &'static str,
-    ) -> BoxFuture<'_, Result<Made, Unsigned>>;
-    /// By which door a chain that no handshake has verified would lead to a template, or why by none.
-    fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String>;
-    /// Makes a certificate with which somebody may ask for identities by one template for a few minutes. It is on no list.
-    fn claim(&self, template: &Name) -> Result<Claim, Unsigned>;
-    /// Whether there is somebody of this name who is asked before a device gets its identity.
-    fn has_hook(&self, name: &str) -> bool;
-    /// Has a certificate that its device has already speak for the device from now on.
-    fn hand_out<'a>(
-        &'a self,
-        device: &'a DeviceId,
-        waiting: &'a Waiting,
-    ) -> BoxFuture<'a, Result<Certificate, Unsigned>>;
-}
-
 /// Devices that got a certificate a moment ago, and for which key: it is not written down yet.
 #[derive(Clone, Debug, Default)]
 pub struct Fresh(Arc<Mutex<BTreeMap<DeviceId, String>>>);
 
 impl Fresh {
-    pub(crate) fn add(&self, device: DeviceId, key: String) {
+    pub fn add(&self, device: DeviceId, key: String) {
         self.0.lock().insert(device, key);
     }
 
-    pub(crate) fn forget(&self, device: &DeviceId) {
+    pub fn forget(&self, device: &DeviceId) {
         self.0.lock().remove(device);
     }
 
-    pub(crate) fn has(&self, device: &DeviceId) -> bool {
+    pub fn has(&self, device: &DeviceId) -> bool {
         self.0.lock().contains_key(device)
     }
 
@@ -181,7 +120,7 @@ pub struct Keys {
 
 /// A certificate that is to be signed.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct SigningOrder {
     /// Whose it will be.
     pub device: DeviceId,
     /// The key that the device has.
@@ -198,7 +137,7 @@ pub struct Order {
 
 /// A certificate that was signed.
 #[derive(Clone, Debug)]
-pub struct Certificate {
+pub struct SignedCertificate {
     /// For machines.
     pub der: CertificateDer<'static>,
     /// For files.
@@ -222,4 +161,16 @@ pub enum Unsigned {
     /// A fault of ours, or of what people set up.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<Unsigned> for ServiceError {
+    fn from(unsigned: Unsigned) -> Self {
+        let kind = match unsigned {
+            Unsigned::Unwritten(refused) => return refused.into(),
+            Unsigned::Nobody(_) => Kind::Conflict,
+            Unsigned::Unknown(_) => Kind::NotFound,
+            Unsigned::Failed(_) => Kind::Internal,
+        };
+        Self::new(kind).with_detail(unsigned.to_string())
+    }
 }

@@ -1,8 +1,5 @@
 //! Where the doors of the API get certificates for devices.
 
-mod proof;
-mod revocation_list;
-
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -20,22 +17,22 @@ use umbel_core::{
     device::Admission,
     ids::DeviceId,
 };
-use umbel_http::enrolment::{
-    Certificate, Claim, Door, Enrolment, Fresh, Keys, Made, Order, Unsigned, Waiting,
-};
 use umbel_pki::{
     Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, load_certificates,
     public_key_pem,
 };
 
-use super::{Issued, SignError, Signers, Wish};
-use crate::{
-    certificates::read,
-    config::{self, Config, Identity, ListenerKind},
-    identity::AccessControl,
-    key_maker::KeyMaker,
-    provisioning::Hooks,
+use super::{
+    ca::{Issued, SignError, Signers, Wish},
+    ca_selection::Known,
+    issuance::{
+        Claim, Door, Fresh, Keys, Made, SignedCertificate, SigningOrder, Unsigned, Waiting,
+    },
+    key_generator::KeyMaker,
+    parse::read,
+    settings::IssuerSettings,
 };
+use crate::{identity::AccessControl, provisioning::Hooks};
 
 /// How long a certificate is good that its device renews by itself.
 const LIFE: Duration = Duration::from_hours(24 * 365);
@@ -43,8 +40,8 @@ const LIFE: Duration = Duration::from_hours(24 * 365);
 const CLAIM_LIFE: Duration = Duration::from_mins(5);
 
 /// See [`Enrolment`].
-pub(crate) struct Desk {
-    pub(crate) signers: Arc<Signers>,
+pub struct CertificateIssuer {
+    pub signers: Arc<Signers>,
     /// Keeps what is known of certificates.
     pub(crate) router: FleetRouter,
     /// Knows which certificates are revoked.
@@ -62,45 +59,34 @@ pub(crate) struct Desk {
     /// Makes keys for devices that have none.
     pub(crate) keys: KeyMaker,
     /// Whoever makes a revocation list.
-    lists: Mutex<()>,
+    pub(super) lists: Mutex<()>,
     fresh: Fresh,
 }
 
-impl Desk {
+impl CertificateIssuer {
     /// For the doors of this node.
-    pub(crate) fn new(
-        config: &Config,
+    pub fn new(
+        settings: IssuerSettings,
         signers: &Arc<Signers>,
         router: &FleetRouter,
         access: &Arc<AccessControl>,
     ) -> Self {
-        let speaks = |listener: &&config::Listener| {
-            listener.kind == ListenerKind::Tls && listener.identity == Identity::Certificate
-        };
-        let listener = config.listeners.iter().find(speaks);
         Self {
             signers: Arc::clone(signers),
             router: router.clone(),
             access: Arc::clone(access),
-            hooks: Hooks::new(&config.provisioning),
-            admission: match config.devices.admission {
-                config::Admission::Open => Admission::Open,
-                config::Admission::Listed => Admission::Listed,
-            },
-            mqtt: listener.map(|listener| {
-                let port = match listener.bind.port() {
+            hooks: Hooks::new(&settings.hooks),
+            admission: settings.admission,
+            mqtt: settings.mqtt_listener.map(|(name, port)| {
+                let port = match port {
                     0 => OnceLock::new(),
                     port => port.into(),
                 };
-                (listener.name.clone(), port)
+                (name, port)
             }),
             api_port: OnceLock::new(),
-            server_certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
-            shared: config
-                .listeners
-                .iter()
-                .flat_map(|listener| listener.certificates.clone())
-                .collect(),
+            server_certificate: settings.server_certificate,
+            shared: settings.shared_names,
             keys: KeyMaker::default(),
             lists: Mutex::default(),
             fresh: Fresh::default(),
@@ -108,11 +94,7 @@ impl Desk {
     }
 
     /// The listeners are bound: now a port that was configured as 0 is known.
-    pub(crate) fn listening(
-        &self,
-        listeners: &BTreeMap<String, SocketAddr>,
-        api: Option<SocketAddr>,
-    ) {
+    pub fn listening(&self, listeners: &BTreeMap<String, SocketAddr>, api: Option<SocketAddr>) {
         if let Some(api) = api {
             self.api_port.get_or_init(|| api.port());
         }
@@ -123,10 +105,10 @@ impl Desk {
         }
     }
 
-    async fn signed(&self, order: &Order) -> Result<Certificate, Unsigned> {
+    async fn signed(&self, order: &SigningOrder) -> Result<SignedCertificate, Unsigned> {
         if let Some(name) = &order.authority {
             let all = self.signers.authorities();
-            let is_there = |one: &super::Known| one.name == *name && !one.authority.is_bootstrap;
+            let is_there = |one: &Known| one.name == *name && !one.authority.is_bootstrap;
             if !all.iter().any(is_there) {
                 return Err(Unsigned::Unknown(name.clone()));
             }
@@ -142,7 +124,7 @@ impl Desk {
         let period = period.map_err(|error| Unsigned::Failed(error.to_string()))?;
         self.keep(&issued, order).await?;
         tracing::info!(device = %order.device, authority = %issued.authority, "issued a device certificate");
-        Ok(Certificate {
+        Ok(SignedCertificate {
             der: issued.certificate.der,
             pem: issued.certificate.pem,
             ends_at: period.end(),
@@ -161,7 +143,11 @@ impl Desk {
     }
 
     /// Has a certificate that waits for its device speak for it.
-    async fn name(&self, device: &DeviceId, waiting: &Waiting) -> Result<Certificate, Unsigned> {
+    async fn name(
+        &self,
+        device: &DeviceId,
+        waiting: &Waiting,
+    ) -> Result<SignedCertificate, Unsigned> {
         let known = &waiting.certificate;
         let der = CertificateDer::from_pem_slice(known.pem.as_bytes());
         let der = der.map_err(|error| Unsigned::Failed(error.to_string()))?;
@@ -173,7 +159,7 @@ impl Desk {
         };
         let kept = self.put(wanted, Expect::Revision(known.revision)).await?;
         tracing::info!(%device, certificate = %kept.id, "assigned a certificate to a device");
-        Ok(Certificate {
+        Ok(SignedCertificate {
             der,
             pem: kept.pem,
             ends_at: kept.not_after,
@@ -181,7 +167,7 @@ impl Desk {
     }
 
     /// Has the cluster know a certificate before its device does, so that it can be found and revoked.
-    async fn keep(&self, issued: &Issued, order: &Order) -> Result<(), Unsigned> {
+    async fn keep(&self, issued: &Issued, order: &SigningOrder) -> Result<(), Unsigned> {
         if !self.router.has_certificates() {
             return Ok(());
         }
@@ -204,7 +190,7 @@ impl Desk {
 
     /// What is known of the certificate that a device is connected with while it gets the next one over MQTT; nothing if others
     /// need it, too. It goes on record, by its id, if nobody spoke of it before: it will be over.
-    pub(crate) async fn renewed(
+    pub async fn renewed(
         &self,
         id: CertificateId,
         device: &DeviceId,
@@ -254,7 +240,7 @@ impl Desk {
     async fn known(
         &self,
         shown: &CertificateDer<'_>,
-        order: &Order,
+        order: &SigningOrder,
     ) -> Result<certificate::Certificate, Unsigned> {
         if let Some(known) = self.router.certificate(&certificate_id(shown)).await? {
             return Ok(known);
@@ -333,18 +319,20 @@ impl Desk {
             keys: issued.key.map(|private| Keys { public, private }),
         })
     }
-}
 
-impl Enrolment for Desk {
-    fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
+    /// Whether a certificate is there for enrolment and good now. The chain, leaf first, was verified when its TLS session
+    /// began.
+    pub fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
         self.check_claim(chain, None)
     }
 
-    fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String> {
+    /// By which door a chain that no handshake has verified would lead to a template, or why by none.
+    pub fn try_proof(&self, chain: &[CertificateDer<'_>], template: &Name) -> Result<Door, String> {
         self.door(chain, template)
     }
 
-    fn claim(&self, template: &Name) -> Result<Claim, Unsigned> {
+    /// Makes a certificate with which somebody may ask for identities by one template for a few minutes. It is on no list.
+    pub fn claim(&self, template: &Name) -> Result<Claim, Unsigned> {
         let (certificate, private) = self.signers.claim(template, CLAIM_LIFE)?;
         Ok(Claim {
             keys: Keys {
@@ -357,27 +345,33 @@ impl Enrolment for Desk {
         })
     }
 
-    fn has_hook(&self, name: &str) -> bool {
+    /// Whether there is somebody of this name who is asked before a device gets its identity.
+    pub fn has_hook(&self, name: &str) -> bool {
         self.hooks.has(name)
     }
 
-    fn admission(&self) -> Admission {
+    /// Which devices are admitted.
+    pub fn admission(&self) -> Admission {
         self.admission
     }
 
-    fn authorities(&self) -> Vec<CertificateDer<'static>> {
+    /// Whom devices are to trust: who signed the certificates of servers and of devices.
+    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
         self.signers.for_devices()
     }
 
-    fn mqtt_port(&self) -> Option<u16> {
+    /// Where devices speak MQTT with their certificate.
+    pub fn mqtt_port(&self) -> Option<u16> {
         self.mqtt.as_ref()?.1.get().copied()
     }
 
-    fn api_port(&self) -> Option<u16> {
+    /// The port of the HTTPS API.
+    pub fn api_port(&self) -> Option<u16> {
         self.api_port.get().copied()
     }
 
-    fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>> {
+    /// The certificate chain of that listener, leaf first.
+    pub fn server_chain(&self) -> BoxFuture<'_, Result<Vec<CertificateDer<'static>>, Unsigned>> {
         Box::pin(async move {
             let Some(file) = self.server_certificate.clone() else {
                 return Ok(Vec::new());
@@ -388,25 +382,29 @@ impl Enrolment for Desk {
         })
     }
 
-    fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>> {
+    /// Generates a key of the type that the site's CA specifies.
+    pub fn new_key(&self, site: Option<&str>) -> BoxFuture<'_, Result<NewKey, Unsigned>> {
         Box::pin(self.keys.make(self.signers.device_keys(site)))
     }
 
-    fn revocation_list<'a>(
+    /// Who of an authority's devices is refused, as a revocation list (RFC 5280, DER).
+    pub fn revocation_list<'a>(
         &'a self,
         authority: &'a Name,
     ) -> BoxFuture<'a, Result<Vec<u8>, Unsigned>> {
         Box::pin(self.refused(authority))
     }
 
-    fn registration_code(&self) -> BoxFuture<'_, Result<String, Unsigned>> {
+    /// What whoever brings an authority has it sign, to show that they have its key: the same on all nodes.
+    pub fn registration_code(&self) -> BoxFuture<'_, Result<String, Unsigned>> {
         Box::pin(async move {
             let code = self.signers.registration_code().await;
             code.map_err(|refused| Unsigned::Failed(refused.to_string()))
         })
     }
 
-    fn is_shared_name(&self, common_name: &str) -> bool {
+    /// Whether a listener or a profile accepts this common name for many devices.
+    pub(crate) fn is_shared_name(&self, common_name: &str) -> bool {
         self.shared.iter().any(|name| name == common_name)
             || self
                 .router
@@ -416,15 +414,18 @@ impl Enrolment for Desk {
                 .is_some()
     }
 
-    fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>> {
+    /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.
+    pub fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>> {
         Box::pin(self.signers.cursor_key())
     }
 
-    fn fresh(&self) -> &Fresh {
+    /// Devices of this node that have just enrolled.
+    pub(crate) fn fresh(&self) -> &Fresh {
         &self.fresh
     }
 
-    fn given<'a>(
+    /// The certificate that a device has for the key of this request, if it is good.
+    pub(crate) fn given<'a>(
         &'a self,
         device: &'a DeviceId,
         request: &'a SigningRequest,
@@ -432,19 +433,22 @@ impl Enrolment for Desk {
         Box::pin(self.signed_before(device, request))
     }
 
-    fn hand_out<'a>(
+    /// Has a certificate that its device has already speak for the device from now on.
+    pub(crate) fn hand_out<'a>(
         &'a self,
         device: &'a DeviceId,
         waiting: &'a Waiting,
-    ) -> BoxFuture<'a, Result<Certificate, Unsigned>> {
+    ) -> BoxFuture<'a, Result<SignedCertificate, Unsigned>> {
         Box::pin(self.name(device, waiting))
     }
 
-    fn sign(&self, order: Order) -> BoxFuture<'_, Result<Certificate, Unsigned>> {
+    /// Signs a certificate.
+    pub fn sign(&self, order: SigningOrder) -> BoxFuture<'_, Result<SignedCertificate, Unsigned>> {
         Box::pin(async move { self.signed(&order).await })
     }
 
-    fn make(
+    /// Makes a certificate that is nobody's yet, for the key of a request or one that is made for it.
+    pub fn make(
         &self,
         request: Option<SigningRequest>,
         status: Status,

@@ -3,8 +3,9 @@
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use umbel_actors::Refused;
 use umbel_core::certificate::KeyKind;
-use umbel_http::enrolment::Unsigned;
 use umbel_pki::NewKey;
+
+use super::issuance::Unsigned;
 
 /// RSA keys that are made at the same time: the node has other work for its processors.
 const AT_ONCE: usize = 2;
@@ -12,7 +13,7 @@ const AT_ONCE: usize = 2;
 const WAITING_MAX: usize = 32;
 
 /// See the module.
-pub(crate) struct KeyMaker {
+pub struct KeyMaker {
     /// Who may wait.
     places: Semaphore,
     /// Who is served.
@@ -30,7 +31,7 @@ impl Default for KeyMaker {
 
 impl KeyMaker {
     /// Makes a key. With too many before it, it is busy at once.
-    pub(crate) async fn make(&self, kind: KeyKind) -> Result<NewKey, Unsigned> {
+    pub async fn make(&self, kind: KeyKind) -> Result<NewKey, Unsigned> {
         if kind != KeyKind::Rsa2048 {
             return NewKey::make(kind).map_err(|error| Unsigned::Failed(error.to_string()));
         }

@@ -3,12 +3,26 @@
 //! Whoever is refused is on the list before a row says so, and whoever is let in has a row before the list forgets them: if this
 //! node dies between the two, nobody comes in who should not, and the same request again brings it to its end.
 
+mod bootstrap;
+mod ca;
+mod ca_import;
+mod ca_registration;
+mod ca_selection;
+mod crl;
 mod first_use;
-mod mirror;
-mod on_record;
-mod port;
+mod issuance;
+mod issuer;
+mod key_generator;
+mod parse;
+pub mod policies;
+mod policy_updates;
+mod records;
 mod retire;
-mod uses;
+pub mod revocations;
+mod settings;
+mod site_ca;
+mod site_sync;
+mod usage;
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
@@ -23,19 +37,21 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
-use umbel_http::{
-    catalog,
-    certificates::{Changed, Refused},
-};
 use umbel_pki::{certificate_id, load_certificates};
 use umbel_storage::Refusal;
 
-pub(crate) use self::{
-    first_use::record_all,
-    on_record::read,
-    uses::{note_all, tidy},
+pub use self::{
+    ca::{SignError, Signers, Vault, Wish},
+    ca_registration::Registrar,
+    ca_selection::Known,
+    issuance::{Door, Fresh, Made, REQUESTS, SignedCertificate, SigningOrder, Unsigned, Waiting},
+    issuer::CertificateIssuer,
+    parse::read,
+    records::{Changed, Refused},
+    settings::{CertificateSettings, IssuerSettings},
+    site_ca::{OF_LINK, OF_RETIRED},
 };
-use crate::operator::Operations;
+use crate::{catalog, cluster::ClusterService};
 
 /// How long connections may take to end before those that are left are told.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
@@ -45,10 +61,10 @@ const CLOCKS_APART: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Clone)]
-pub(crate) struct CertificateDesk {
+pub struct CertificateService {
     pub(crate) router: FleetRouter,
     pub(crate) revocations: Arc<RevocationStore>,
-    pub(crate) operations: Operations,
+    pub(crate) cluster: ClusterService,
     pub(crate) catalog: Arc<CatalogStore>,
     /// What listeners have their clients prove.
     pub(crate) proofs: Proofs,
@@ -57,7 +73,25 @@ pub(crate) struct CertificateDesk {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-impl CertificateDesk {
+impl CertificateService {
+    pub(crate) fn new(
+        settings: CertificateSettings,
+        router: &FleetRouter,
+        cluster: &ClusterService,
+        catalog: Arc<CatalogStore>,
+        revocations: Arc<RevocationStore>,
+    ) -> Self {
+        Self {
+            router: router.clone(),
+            revocations,
+            cluster: cluster.clone(),
+            catalog,
+            proofs: settings.proofs,
+            authorities: settings.ca_file,
+            clock: Arc::clone(&cluster.0.clock),
+        }
+    }
+
     async fn set(&self, id: CertificateId, status: Status) -> Result<Changed, Refused> {
         if self
             .authorities()
@@ -204,7 +238,7 @@ impl CertificateDesk {
     /// Who is connected with these certificates. A node that does not answer is asked for nobody, so the record of the device
     /// that they belong to counts as well.
     async fn bearers(&self, ids: &[CertificateId], device: Option<DeviceId>) -> BTreeSet<ClientId> {
-        let mut bearers = self.operations.bearers(ids).await;
+        let mut bearers = self.cluster.bearers(ids).await;
         if let Some(client) = device.map(ClientId::from)
             && self.came_with(&client, ids).await
         {
@@ -259,7 +293,7 @@ impl CertificateDesk {
         let until = Instant::now() + ENDED_WITHIN;
         let mut left = bearers.clone();
         while !left.is_empty() && Instant::now() < until {
-            let mut connected = self.operations.bearers(ids).await;
+            let mut connected = self.cluster.bearers(ids).await;
             for client in &left {
                 if !connected.contains(client) && self.came_with(client, ids).await {
                     connected.insert(client.clone());
@@ -280,7 +314,7 @@ impl CertificateDesk {
     }
 
     /// The authorities that are trusted, or stand in the catalog.
-    pub(crate) fn authorities(&self) -> Vec<CertificateDer<'static>> {
+    pub fn authorities(&self) -> Vec<CertificateDer<'static>> {
         let files = self.authorities.iter();
         let files = files.filter_map(|file| load_certificates(file).ok());
         let mut trusted: Vec<_> = files.flatten().collect();

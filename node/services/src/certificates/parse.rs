@@ -9,7 +9,7 @@ use umbel_core::{
 use umbel_pki::{Bearer, Period, certificate_id, has_signed, pem};
 
 /// Reads one that is good. Who signed it is looked for among some authorities.
-pub(crate) fn read(
+pub fn read(
     certificate: &CertificateDer<'_>,
     authorities: &[CertificateDer<'_>],
 ) -> Result<Certificate, String> {

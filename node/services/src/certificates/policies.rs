@@ -13,12 +13,12 @@ use umbel_actors::CertificateError;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Rejected, Revise, Tags, Verb, Versions},
     certificate::{Certificate, CertificateId, Conflict, Filter},
-    json::{Json, Members},
     policy::OF_DEVICES,
     provisioning::Rights,
 };
 
-use crate::{audit, catalog, certificates::Refused, port::Backend};
+use super::records::Refused;
+use crate::{Services, catalog};
 
 /// How often a change is tried because somebody else changes the same at that moment.
 const ATTEMPTS: usize = 8;
@@ -30,25 +30,25 @@ const WRITTEN_MAX: usize = 1_000;
 const TEMPLATE: &str = "template:";
 
 /// What is known of a certificate before and after a change of its policies.
-pub(crate) type Changed = (Certificate, Certificate);
+pub type Changed = (Certificate, Certificate);
 
 /// Gives a policy to a certificate. One that has it keeps it.
-pub(crate) async fn attach(
-    backend: &dyn Backend,
+pub async fn attach(
+    services: &Services,
     id: CertificateId,
     policy: &Name,
     by: &str,
 ) -> Result<Changed, Refused> {
-    mark(backend, policy, by).await?;
+    mark(services, policy, by).await?;
     let with = |policies: &mut Vec<Name>| {
         if !policies.contains(policy) {
             policies.push(policy.clone());
         }
     };
-    let changed = change(backend, id, with).await?;
-    match mark(backend, policy, by).await {
+    let changed = change(services, id, with).await?;
+    match mark(services, policy, by).await {
         Err(gone @ catalog::Refused::Rejected(Rejected::NotFound(..))) => {
-            detach(backend, id, policy).await?;
+            detach(services, id, policy).await?;
             Err(gone.into())
         },
         marked => Ok(marked.map(|()| changed)?),
@@ -56,23 +56,23 @@ pub(crate) async fn attach(
 }
 
 /// Takes a policy from a certificate. One that does not have it is as it should be.
-pub(crate) async fn detach(
-    backend: &dyn Backend,
+pub async fn detach(
+    services: &Services,
     id: CertificateId,
     policy: &Name,
 ) -> Result<Changed, Refused> {
-    change(backend, id, |policies| {
+    change(services, id, |policies| {
         policies.retain(|one| one != policy);
     })
     .await
 }
 
 async fn change(
-    backend: &dyn Backend,
+    services: &Services,
     id: CertificateId,
     how: impl Fn(&mut Vec<Name>),
 ) -> Result<Changed, Refused> {
-    let certificates = backend.certificates();
+    let certificates = &services.certificates;
     let mut attempts = 0;
     loop {
         let Some(known) = certificates.get(id).await? else {
@@ -94,33 +94,17 @@ async fn change(
     }
 }
 
-/// What the audit log says of such a change.
-pub(crate) fn said((before, after): &Changed) -> audit::Change {
-    if before.policies == after.policies {
-        return audit::Change::Nothing;
-    }
-    let names = |one: &Certificate| {
-        let names = one.policies.iter();
-        let names = names.map(|name| Json::Text(name.as_str().into()));
-        ("policies".into(), Json::Array(names.collect()))
-    };
-    let certificate = Json::Text(after.id.to_string().into());
-    let known = Members::from_iter([names(before)]);
-    let now = Members::from_iter([names(after), ("certificate".into(), certificate)]);
-    audit::Change::replaced(Some(&known), &now)
-}
-
 /// Has every node ask which certificates have policies, from the first one on that gets this.
-async fn mark(backend: &dyn Backend, policy: &Name, by: &str) -> Result<(), catalog::Refused> {
+async fn mark(services: &Services, policy: &Name, by: &str) -> Result<(), catalog::Refused> {
     let verb = Verb::Revise(Revise::Attach);
-    revise(backend, policy, (verb, Conditions::default()), by)
+    revise(services, policy, (verb, Conditions::default()), by)
         .await
         .map(drop)
 }
 
 /// Has a policy changed; the revision that it has then.
-pub(crate) async fn revise(
-    backend: &dyn Backend,
+pub async fn revise(
+    services: &Services,
     policy: &Name,
     (verb, conditions): (Verb, Conditions),
     by: &str,
@@ -132,22 +116,21 @@ pub(crate) async fn revise(
         conditions,
         by: by.to_owned(),
     };
-    let changed = backend.catalog().change(change).await;
+    let changed = services.catalog.change(change).await;
     changed.map(umbel_core::catalog::Outcome::revision)
 }
 
 /// A policy and what it has beside its document, as this node knows it.
-pub(crate) fn versions(backend: &dyn Backend, policy: &Name) -> Option<(u64, Versions)> {
-    let mut found = None;
-    backend.catalog().read(&mut |catalog| {
-        found = catalog.get(Kind::Policy, policy).cloned();
-    });
+pub fn versions(services: &Services, policy: &Name) -> Option<(u64, Versions)> {
+    let found = services
+        .catalog
+        .read(|catalog| catalog.get(Kind::Policy, policy).cloned());
     found.map(|found| (found.revision, Versions::of(&found)))
 }
 
 /// Deletes a policy, unless a certificate has it: then that one comes back.
-pub(crate) async fn delete(
-    backend: &dyn Backend,
+pub async fn delete(
+    services: &Services,
     policy: &Name,
     conditions: Conditions,
     by: &str,
@@ -155,12 +138,12 @@ pub(crate) async fn delete(
     let is_conditional = conditions != Conditions::default();
     let mut attempts = 0;
     loop {
-        let unchanged = match deletable(backend, policy, conditions.clone(), by).await? {
+        let unchanged = match deletable(services, policy, conditions.clone(), by).await? {
             Ok(unchanged) => unchanged,
             Err(holder) => return Ok(Some(holder)),
         };
         attempts += 1;
-        match revise(backend, policy, (Verb::Delete, unchanged), by).await {
+        match revise(services, policy, (Verb::Delete, unchanged), by).await {
             // Marked a moment ago, or this node has not heard of its last change yet.
             Err(catalog::Refused::Rejected(Rejected::Condition { current: Some(_) }))
                 if !is_conditional && attempts < ATTEMPTS =>
@@ -174,7 +157,7 @@ pub(crate) async fn delete(
 
 /// Under which conditions a policy may be deleted, or the certificate that has it.
 async fn deletable(
-    backend: &dyn Backend,
+    services: &Services,
     policy: &Name,
     conditions: Conditions,
     by: &str,
@@ -183,7 +166,7 @@ async fn deletable(
         matches: Some(Tags::OneOf(vec![revision])),
         differs: None,
     };
-    let Some((revision, known)) = versions(backend, policy) else {
+    let Some((revision, known)) = versions(services, policy) else {
         return Ok(Ok(conditions));
     };
     if !known.is_attached {
@@ -195,30 +178,27 @@ async fn deletable(
         }));
     }
     // Most who ask are told so, and nothing has to change for that.
-    if let Some(holder) = holder(backend, policy).await? {
+    if let Some(holder) = holder(services, policy).await? {
         return Ok(Err(holder));
     }
     let close = (Verb::Revise(Revise::Close), conditions);
-    let revision = revise(backend, policy, close, by).await?;
-    if let Some(holder) = holder(backend, policy).await? {
-        mark(backend, policy, by).await?;
+    let revision = revise(services, policy, close, by).await?;
+    if let Some(holder) = holder(services, policy).await? {
+        mark(services, policy, by).await?;
         return Ok(Err(holder));
     }
     Ok(Ok(unchanged(revision)))
 }
 
 /// A certificate that has a policy. It looks at all of them.
-pub(crate) async fn holder(
-    backend: &dyn Backend,
-    policy: &Name,
-) -> Result<Option<CertificateId>, Refused> {
+pub async fn holder(services: &Services, policy: &Name) -> Result<Option<CertificateId>, Refused> {
     let filter = Filter {
         policy: Some(policy.clone()),
         ..Filter::default()
     };
     let mut after = None;
     loop {
-        let page = backend.certificates().list(filter.clone(), after, 1);
+        let page = services.certificates.list(filter.clone(), after, 1);
         let page = page.await?;
         let found = page.certificates.first().map(|one| one.id);
         if found.is_some() || page.next.is_none() {
@@ -231,7 +211,7 @@ pub(crate) async fn holder(
 /// The names of the policies that a device gets by a template, fit for its certificate. A document becomes a policy of the catalog
 /// that is called by its hash: so devices with the same one share it.
 pub async fn of_template(
-    backend: &dyn Backend,
+    services: &Services,
     rights: impl IntoIterator<Item = Rights>,
     template: &str,
 ) -> Result<Vec<Name>, catalog::Refused> {
@@ -240,23 +220,23 @@ pub async fn of_template(
     for one in rights {
         names.push(match one {
             Rights::Named(name) => name,
-            Rights::Document(document) => written(backend, document, by).await?,
+            Rights::Document(document) => written(services, document, by).await?,
         });
     }
     names.sort_unstable();
     names.dedup();
     for name in &names {
-        let is_ready = || versions(backend, name).is_some_and(|(_, versions)| versions.is_ready());
+        let is_ready = || versions(services, name).is_some_and(|(_, versions)| versions.is_ready());
         // That one holds for all devices, whether somebody has written it or not.
         if name.as_str() != OF_DEVICES && !is_ready() {
-            mark(backend, name, by).await?;
+            mark(services, name, by).await?;
         }
     }
     Ok(names)
 }
 
 /// The names that policies of a template have, or would have.
-pub(crate) fn names(rights: &[Rights]) -> Vec<Name> {
+pub fn names(rights: &[Rights]) -> Vec<Name> {
     let names = rights.iter().filter_map(|one| match one {
         Rights::Named(name) => Some(name.clone()),
         Rights::Document(document) => Name::parse(&hash(document)).ok(),
@@ -276,15 +256,15 @@ fn hash(document: &str) -> String {
 }
 
 async fn written(
-    backend: &dyn Backend,
+    services: &Services,
     document: String,
     by: &str,
 ) -> Result<Name, catalog::Refused> {
     let name = Name::parse(&hash(&document));
     let name = name.map_err(|error| catalog::Refused::Internal(error.to_string()))?;
-    if versions(backend, &name).is_none() {
+    if versions(services, &name).is_none() {
         let mut written = 0;
-        backend.catalog().read(&mut |catalog| {
+        services.catalog.read(|catalog| {
             let all = catalog.list(Kind::Policy, None);
             written = all
                 .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE))
@@ -295,7 +275,7 @@ async fn written(
             return Err(Rejected::Full { what, max: written }.into());
         }
         let make = (Verb::Create(document), Conditions::default());
-        match revise(backend, &name, make, by).await {
+        match revise(services, &name, make, by).await {
             // Another device was first.
             Ok(_) | Err(catalog::Refused::Rejected(Rejected::Exists(..))) => {},
             Err(refused) => return Err(refused),

@@ -11,8 +11,10 @@ use tokio::{
 };
 use umbel_core::ids::NodeId;
 
-use super::{Answer, Ask, Operations};
-use crate::identity::Attachment;
+use crate::{
+    cluster::{Answer, Ask, ClusterService},
+    identity::Attachment,
+};
 
 /// How long a node may take to judge whoever is connected with the certificate.
 const JUDGED_WITHIN: Duration = Duration::from_secs(3);
@@ -26,9 +28,9 @@ const ATTEMPTS: usize = 180;
 /// Changes that some node has to be told again.
 static UNHEARD: Semaphore = Semaphore::const_new(1_000);
 
-impl Operations {
+impl ClusterService {
     /// Has whoever is connected to this node with a certificate judged by what is attached to it now.
-    pub(super) async fn heard(&self, attachment: Attachment) {
+    pub(crate) async fn heard(&self, attachment: Attachment) {
         let access = &self.0.access;
         let until = Instant::now() + KNOWN_WITHIN;
         while !access.knows(&attachment.policies) && Instant::now() < until {

@@ -4,14 +4,13 @@ use umbel_actors::CertificateError;
 use umbel_core::certificate::{
     Certificate, CertificateId, Expect, ORDERS_MAX, Revocations, Status,
 };
-use umbel_http::certificates::Refused;
 
-use super::CertificateDesk;
+use super::{CertificateService, records::Refused};
 
 /// The list of who is refused is there for stolen devices: once it is half full, what was renewed stays good until its end.
 const REFUSED_MAX: u64 = ORDERS_MAX / 2;
 
-impl CertificateDesk {
+impl CertificateService {
     /// Makes the certificate inactive that another one replaces. That is forgotten last: whoever is interrupted before finds it
     /// again when the new one is used in another hour.
     pub(super) async fn retire(

@@ -5,24 +5,18 @@ use std::sync::Arc;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::Clock;
-use umbel_cluster::meta::Source;
+use umbel_cluster::meta::{Freshness, RevocationStore, Source};
 use umbel_mqtt::broker::Broker;
 
-use super::{cluster::Cluster, services::Services, tls::TlsListeners};
-use crate::{
-    certificates::{self, CertificateDesk},
-    config::Config,
-    identity::{self, AccessControl},
-    operator::Operations,
-};
+use super::{CertificateService, first_use, usage};
+use crate::identity::AccessControl;
 
 /// Certificates that are refused although they are valid.
 const REFUSED: &str = "umbel_certificates_revoked";
 /// Connections that ended because the certificate was revoked.
 const ENDED: &str = "umbel_certificates_revoked_connections_total";
 
-pub(super) fn describe() {
+pub fn describe() {
     describe_gauge!(
         REFUSED,
         "Revoked or inactive certificates that have not expired yet"
@@ -34,35 +28,13 @@ pub(super) fn describe() {
     counter!(ENDED).increment(0);
 }
 
-/// What the API asks of certificates.
-pub(super) fn desk(
-    config: &Config,
-    cluster: &Cluster,
-    services: &Services,
-    operations: &Operations,
-    clock: &Arc<dyn Clock>,
-) -> CertificateDesk {
-    CertificateDesk {
-        router: services.router.as_ref().clone(),
-        revocations: Arc::clone(&cluster.revocations),
-        operations: operations.clone(),
-        catalog: Arc::clone(&cluster.catalog),
-        proofs: identity::proofs(config),
-        authorities: config.tls.as_ref().map(|tls| tls.ca.clone()),
-        clock: Arc::clone(clock),
-    }
-}
-
 /// Has it be known when certificates were used, and looks after those that end, as long as the handle is there.
-pub(super) fn look_after(
-    access: &Arc<AccessControl>,
-    desk: CertificateDesk,
-) -> AbortOnDropHandle<()> {
+pub fn look_after(access: &Arc<AccessControl>, desk: CertificateService) -> AbortOnDropHandle<()> {
     let access = Arc::clone(access);
     AbortOnDropHandle::new(tokio::spawn(async move {
-        let noting = certificates::note_all(&desk, &access);
-        let tidying = certificates::tidy(&desk, &access);
-        let recording = certificates::record_all(&desk, &access);
+        let noting = usage::note_all(&desk, &access);
+        let tidying = usage::tidy(&desk, &access);
+        let recording = first_use::record_all(&desk, &access);
         tokio::join!(
             noting,
             tidying,
@@ -73,15 +45,16 @@ pub(super) fn look_after(
 }
 
 /// Follows the list as long as the handle is there.
-pub(super) fn follow(
+pub fn follow(
     access: &Arc<AccessControl>,
-    cluster: &Cluster,
+    revocations: &Arc<RevocationStore>,
+    freshness: &Freshness,
     broker: &Arc<Broker>,
-    listeners: TlsListeners,
+    reauthorize: Box<dyn Fn() + Send + Sync>,
 ) -> AbortOnDropHandle<()> {
     let (access, broker) = (Arc::clone(access), Arc::clone(broker));
-    let revocations = Arc::clone(&cluster.revocations);
-    let adopted = cluster.freshness.cache(Source::Revocations);
+    let revocations = Arc::clone(revocations);
+    let adopted = freshness.cache(Source::Revocations);
     let mut heard = revocations.watch();
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut bans = 0;
@@ -101,7 +74,7 @@ pub(super) fn follow(
             }
             // What a connection has to be asked for itself is when its certificate was made.
             if std::mem::replace(&mut bans, devices) != devices {
-                listeners.judge_again();
+                reauthorize();
             }
             adopted.send_replace(row);
             if heard.changed().await.is_err() {

@@ -6,12 +6,12 @@ use rustls::pki_types::CertificateDer;
 use umbel_core::catalog::Name;
 use umbel_pki::{Signed, SigningRequest, has_signed, is_signed_by_site};
 
-use super::{Known, Signers};
+use super::{ca::Signers, ca_selection::Known};
 
 /// How the authority of a linked site is called in the catalogs of both ends, before the name of the site.
-pub(crate) const OF_LINK: &str = "site-link-";
+pub const OF_LINK: &str = "site-link-";
 /// The prefix of the CAs of a site's previous machines, in the cloud.
-pub(crate) const OF_RETIRED: &str = "site-retired-";
+pub const OF_RETIRED: &str = "site-retired-";
 
 impl Signers {
     /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.

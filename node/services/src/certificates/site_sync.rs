@@ -7,9 +7,8 @@ use umbel_core::{
     site_sync::{Content, End, Item, content},
     time::Timestamp,
 };
-use umbel_http::certificates::Refused;
 
-use super::CertificateDesk;
+use super::{CertificateService, records::Refused};
 
 /// The origin of a row that came from the other end.
 const BY_LINK: &str = "site-link";
@@ -19,7 +18,7 @@ const AT_ONCE: usize = 1_000;
 /// Made before when, and refused until when; `None` once the device is let in again.
 type Ban = Option<(Timestamp, Timestamp)>;
 
-impl CertificateDesk {
+impl CertificateService {
     /// Has the link of a device's site, if there is one, hear of its ban.
     pub(super) async fn share_ban(&self, device: &DeviceId) -> Result<(), Refused> {
         let ban: Ban = self.revocations.read(|revoked| revoked.ban(device));

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use super::CertificateDesk;
-use crate::identity::AccessControl;
 use tokio::time::{MissedTickBehavior, interval};
+
+use super::CertificateService;
+use crate::identity::AccessControl;
 
 /// How soon a use is known everywhere.
 const EVERY: Duration = Duration::from_secs(5);
@@ -16,12 +17,12 @@ const TOGETHER_MAX: usize = 256;
 const TIDY_EVERY: Duration = Duration::from_mins(1);
 
 /// Forgets such certificates as long as somebody waits for it.
-pub(crate) async fn tidy(desk: &CertificateDesk, access: &AccessControl) {
+pub(super) async fn tidy(desk: &CertificateService, access: &AccessControl) {
     let mut ticks = interval(TIDY_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let broker = &desk.operations.0.broker;
+        let broker = &desk.cluster.0.broker;
         access.tidy(|see| {
             let look = |principal: &str| {
                 see(principal);
@@ -33,7 +34,7 @@ pub(crate) async fn tidy(desk: &CertificateDesk, access: &AccessControl) {
 }
 
 /// Notes uses as long as somebody waits for it.
-pub(crate) async fn note_all(desk: &CertificateDesk, access: &AccessControl) {
+pub(super) async fn note_all(desk: &CertificateService, access: &AccessControl) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -6,7 +6,7 @@ use umbel_actors::Refused;
 use umbel_core::ids::NodeId;
 use umbel_mqtt::broker::diagnostics::{Answer, Ask};
 
-use super::Api;
+use super::ClientService;
 
 /// What the nodes say to one question.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,9 +17,9 @@ pub struct Diagnosis {
     pub missing: Vec<NodeId>,
 }
 
-impl Api {
+impl ClientService {
     pub(super) async fn diagnose_now(&self, ask: Ask) -> Result<Diagnosis, Refused> {
-        let mut all = self.instruments.elsewhere.diagnose(ask.clone()).await?;
+        let mut all = self.cluster.diagnose_on_peers(ask.clone()).await?;
         let broker = std::sync::Arc::clone(&self.broker);
         // To look at a million sessions takes a moment.
         let own = tokio::task::spawn_blocking(move || broker.diagnose(&ask)).await;

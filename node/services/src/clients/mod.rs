@@ -1,23 +1,133 @@
 //! MQTT clients of all nodes, with their device records.
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
-use umbel_actors::{DeviceView, Refused};
-use umbel_core::ids::ClientId;
+mod diagnostics;
+mod model;
+mod peers;
 
-use super::{Api, elsewhere};
-use crate::{
-    api::clients::model::Client,
-    port::{BoxFuture, ClientPage},
+use std::sync::Arc;
+
+use futures_util::{FutureExt as _, FutureExt, StreamExt as _, stream};
+use umbel_actors::{DeviceView, FleetRouter, Refused, ports::BoxFuture};
+use umbel_core::{
+    ids::{ClientId, ShardId},
+    message::Message,
+    stream::Author,
 };
+use umbel_mqtt::broker::{Broker, Kick, PublishRefused, SubscriptionView, diagnostics::Ask};
+
+pub use self::{
+    diagnostics::Diagnosis,
+    model::{Client, Session},
+};
+use crate::{access::Caller, cluster::ClusterService};
 
 /// Records of a page of clients that are asked for at once; some are on other nodes.
 const RECORDS_AT_ONCE: usize = 32;
 
-impl Api {
-    pub(super) async fn client_now(&self, id: &ClientId) -> Result<Option<Client>, Refused> {
+/// Who publishes what comes over HTTP. A leading `$` is not allowed in ids of clients, so it is nobody else.
+const PUBLISHER: &str = "$http";
+
+/// Clients in id order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientPage {
+    /// The clients.
+    pub clients: Vec<Client>,
+    /// Where the next page begins (after it), if there are more.
+    pub next: Option<ClientId>,
+    /// Shards whose clients may be missing.
+    pub missing: Vec<ShardId>,
+}
+
+/// Inspects and disconnects the MQTT clients of all nodes, and publishes to them.
+#[derive(Clone)]
+pub struct ClientService {
+    router: FleetRouter,
+    broker: Arc<Broker>,
+    cluster: ClusterService,
+    publisher: ClientId,
+}
+
+impl ClientService {
+    pub(crate) fn new(router: FleetRouter, cluster: ClusterService) -> Self {
+        Self {
+            router,
+            broker: Arc::clone(&cluster.0.broker),
+            cluster,
+            publisher: ClientId::parse(PUBLISHER).expect("our own name is a client id"),
+        }
+    }
+
+    /// Sessions, connected or not, in client id order.
+    pub fn list(&self, after: Option<ClientId>, limit: usize) -> BoxFuture<'_, ClientPage> {
+        self.clients_now(after, limit).boxed()
+    }
+
+    /// One client, even if it left no session behind.
+    pub fn get<'a>(&'a self, id: &'a ClientId) -> BoxFuture<'a, Result<Option<Client>, Refused>> {
+        self.client_now(id).boxed()
+    }
+
+    /// Subscriptions of a session, in filter order; `None`: no session.
+    pub fn subscriptions<'a>(
+        &'a self,
+        id: &'a ClientId,
+    ) -> BoxFuture<'a, Option<Vec<SubscriptionView>>> {
+        async move {
+            let mut found = match self.broker.subscriptions(id) {
+                Some(found) => found,
+                None => self.cluster.subscriptions_on_peers(id.clone()).await?,
+            };
+            found.sort_by(|one, other| one.filter.cmp(&other.filter));
+            Some(found)
+        }
+        .boxed()
+    }
+
+    /// Ends a connection; `false` if there is none.
+    pub fn kick<'a>(&'a self, id: &'a ClientId, how: Kick) -> BoxFuture<'a, bool> {
+        async move {
+            self.broker.kick(id, how) || self.cluster.kick_on_peers(id.clone(), how).await
+        }
+        .boxed()
+    }
+
+    /// Publishes as an MQTT client would, shadow topics included. Resolves like a PUBACK.
+    pub fn publish(&self, mut message: Message) -> BoxFuture<'_, Result<(), PublishRefused>> {
+        message
+            .publisher
+            .get_or_insert_with(|| self.publisher.clone());
+        self.broker.publish_external(message).boxed()
+    }
+
+    /// The same for a device, whose policy says for which others its payload may speak.
+    pub fn publish_as<'a>(
+        &'a self,
+        mut message: Message,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<(), PublishRefused>> {
+        message.publisher = Some(self.publisher.clone());
+        let author = Author::Device(&caller.device, &caller.policy);
+        self.broker.publish_as(message, author).boxed()
+    }
+
+    /// Hands a message to one client, subscribed or not; `false` if it is not connected.
+    pub fn send_direct<'a>(&'a self, id: &'a ClientId, message: Message) -> BoxFuture<'a, bool> {
+        async move {
+            self.broker.send_direct(id, message.clone())
+                || self.cluster.send_direct_on_peers(id.clone(), message).await
+        }
+        .boxed()
+    }
+
+    /// Asks every node about traces or slow consumers.
+    pub fn diagnose(&self, ask: Ask) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        self.diagnose_now(ask).boxed()
+    }
+
+    async fn client_now(&self, id: &ClientId) -> Result<Option<Client>, Refused> {
         let record = self.router.client(id).await?;
-        let elsewhere = self.instruments.elsewhere.client(id.clone()).await;
-        let session = elsewhere::merged(self.broker.client(id).into_iter().chain(elsewhere));
+        let elsewhere = self.cluster.client_on_peers(id.clone()).await;
+        let session = peers::merged(self.broker.client(id).into_iter().chain(elsewhere));
         Ok(Client::new(id, session.as_ref(), record.as_ref()))
     }
 
@@ -28,13 +138,13 @@ impl Api {
     }
 
     /// A page of the clients of all nodes: the first `limit` of what each has, in one order.
-    pub(super) async fn clients_now(&self, after: Option<ClientId>, limit: usize) -> ClientPage {
+    async fn clients_now(&self, after: Option<ClientId>, limit: usize) -> ClientPage {
         let mut views = self.broker.clients(after.as_ref(), limit);
-        views.extend(self.instruments.elsewhere.clients(after, limit).await);
+        views.extend(self.cluster.clients_on_peers(after, limit).await);
         views.sort_by(|one, other| one.client.cmp(&other.client));
         let mut sessions: Vec<_> = views
             .chunk_by(|one, other| one.client == other.client)
-            .filter_map(|same| elsewhere::merged(same.iter().cloned()))
+            .filter_map(|same| peers::merged(same.iter().cloned()))
             .collect();
         let has_more = match sessions.get(limit.saturating_sub(1)) {
             Some(last) => sessions.len() > limit || self.has_client_after(&last.client).await,
@@ -69,8 +179,11 @@ impl Api {
 
     /// Whether there is another page behind one that is full.
     async fn has_client_after(&self, last: &ClientId) -> bool {
-        let elsewhere = &self.instruments.elsewhere;
         !self.broker.clients(Some(last), 1).is_empty()
-            || !elsewhere.clients(Some(last.clone()), 1).await.is_empty()
+            || !self
+                .cluster
+                .clients_on_peers(Some(last.clone()), 1)
+                .await
+                .is_empty()
     }
 }

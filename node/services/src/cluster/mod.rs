@@ -1,23 +1,24 @@
 //! What operators ask of the whole cluster, answered by any node: it asks every other one and puts the answers
 //! together.
 
-mod alone;
-mod attachments;
-mod cuts;
-mod elsewhere;
-mod feed;
-mod gather;
-mod history;
-mod media;
+mod control_plane;
+mod model;
+pub mod peers;
 mod report;
+mod rpc;
 mod service;
-mod sinks;
+mod snapshot_readers;
+mod standalone;
 mod usage;
 mod views;
 
-pub(crate) use alone::Alone;
-pub(crate) use cuts::Cuts;
-pub(crate) use gather::{Council, Operations, Parts};
-pub(crate) use report::distance;
-pub(crate) use service::{Answer, Ask, serve};
-pub(crate) use usage::UsageLog;
+pub use self::{
+    control_plane::{ControlPlane, MetaControlPlane},
+    model::{BackupStream, Cluster, Denied, Node, NodeState, Nodes, Shards, Token},
+    report::distance,
+    rpc::{Answer, Ask, Events, serve},
+    service::{ClusterService, LocalNode},
+    snapshot_readers::Cuts,
+    standalone::Standalone,
+    usage::{ClusterUsage, Usage, UsageLog},
+};

@@ -1,10 +1,6 @@
-//! What an operator sees of the cluster and may ask of it: one narrow trait, and the wire types it speaks in. Field
-//! names are part of the API.
-//!
-//! Every answer is put together from what this node knows and what the others say within a moment; a node that says
-//! nothing is shown with the reason and never silently left out.
+//! The status of the cluster, its nodes and its shards.
 
-use std::{pin::Pin, time::Duration};
+use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -12,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use utoipa::ToSchema;
 
-use crate::{auth::Secret, history::Gathered, port::BoxFuture, time::Moment, usage::ClusterUsage};
+use crate::time::Moment;
 
 /// Why an operator's wish was not carried out. Unless said otherwise nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -33,46 +29,6 @@ pub enum Denied {
 
 /// Parts of a backup, in order. An error ends it: what came before is of no use.
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<Bytes, Denied>> + Send>>;
-
-/// What operators may ask. Any node answers for the whole cluster.
-pub trait Operator: Send + Sync + 'static {
-    /// The cluster in a few numbers.
-    fn cluster(&self) -> BoxFuture<'_, Cluster>;
-    /// Every node.
-    fn nodes(&self) -> BoxFuture<'_, Vec<Node>>;
-    /// The newest `limit` usage samples of every node.
-    fn usage(&self, _limit: usize) -> BoxFuture<'_, ClusterUsage> {
-        Box::pin(std::future::ready(ClusterUsage::default()))
-    }
-    /// Every shard.
-    fn shards(&self) -> BoxFuture<'_, Vec<Shard>>;
-    /// Moves everything away from a node, or lets it come back.
-    fn set_draining(&self, node: u64, draining: bool) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Takes a node out for ever.
-    fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Gives a shard another owner.
-    fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Makes a token with which one node may join.
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>>;
-    /// Seals gossip with a new key, and then forgets the old one. Begins it only.
-    fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Says how long a node may be away before others get its copies; `None` leaves that to an operator.
-    fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>>;
-    /// What the histories of all nodes say.
-    fn history(&self, _query: umbel_history::Query) -> BoxFuture<'_, Gathered> {
-        Box::pin(std::future::ready(Gathered::default()))
-    }
-    /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
-    fn backup(&self, passphrase: Option<Secret>) -> BoxFuture<'_, Result<BackupStream, Denied>>;
-    /// The media of all nodes, where there are any.
-    fn media(&self) -> Option<std::sync::Arc<dyn crate::events::MediaNodes>> {
-        None
-    }
-    /// The sinks of all nodes, where there are any.
-    fn sinks(&self) -> Option<&dyn crate::sinks::Sinks> {
-        None
-    }
-}
 
 /// The health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]

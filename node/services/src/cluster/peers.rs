@@ -21,7 +21,7 @@ use umbel_mqtt::broker::{Broker, peers};
 use umbel_storage::PeerError;
 
 /// Speaks to the brokers of other nodes.
-pub(crate) struct Brokers(pub(crate) Arc<dyn Transport>);
+pub struct Brokers(pub Arc<dyn Transport>);
 
 impl peers::Peers for Brokers {
     fn ask(
@@ -39,7 +39,7 @@ impl peers::Peers for Brokers {
 }
 
 /// Lets other nodes speak to this node's broker.
-pub(crate) fn serve_broker(transport: &Arc<dyn Transport>, broker: &Arc<Broker>) {
+pub fn serve_broker(transport: &Arc<dyn Transport>, broker: &Arc<Broker>) {
     let handler = BrokerHandler(Arc::downgrade(broker));
     transport.serve(Service::Broker, Arc::new(handler));
 }
@@ -74,7 +74,7 @@ impl Handler for BrokerHandler {
 }
 
 /// Speaks to the fleets of other nodes.
-pub(crate) struct Fleets(pub(crate) Arc<dyn Transport>);
+pub struct Fleets(pub Arc<dyn Transport>);
 
 impl ports::Peers for Fleets {
     fn ask(
@@ -93,18 +93,18 @@ impl ports::Peers for Fleets {
 
 /// Where other nodes reach this node's fleet, as long as it is there.
 #[derive(Clone, Default)]
-pub(crate) struct FleetDoor(Arc<Mutex<Option<FleetRouter>>>);
+pub struct FleetDoor(Arc<Mutex<Option<FleetRouter>>>);
 
 impl FleetDoor {
     /// Lets other nodes speak to this node's fleet.
-    pub(crate) fn open(transport: &Arc<dyn Transport>, router: FleetRouter) -> Self {
+    pub fn open(transport: &Arc<dyn Transport>, router: FleetRouter) -> Self {
         let door = Self(Arc::new(Mutex::new(Some(router))));
         transport.serve(Service::Fleet, Arc::new(door.clone()));
         door
     }
 
     /// The fleet goes; the transport may stay.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         drop(self.0.lock().take());
     }
 
@@ -138,7 +138,7 @@ impl Handler for FleetDoor {
 }
 
 /// One question and its answer, as bytes on the way. An answer that is not understood leaves the outcome unknown.
-pub(crate) fn asked<A, R>(
+pub fn asked<A, R>(
     transport: &Arc<dyn Transport>,
     to: NodeId,
     service: Service,
@@ -160,6 +160,6 @@ where
     })
 }
 
-pub(crate) fn refused(why: &str) -> BoxFuture<'static, Result<Bytes, String>> {
+pub fn refused(why: &str) -> BoxFuture<'static, Result<Bytes, String>> {
     Box::pin(std::future::ready(Err(why.to_owned())))
 }

@@ -12,17 +12,17 @@ use umbel_core::{
 
 /// A node in its own words.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub struct Report {
     /// Its release.
-    pub(crate) version: String,
+    pub version: String,
     /// When its process was started.
-    pub(crate) started_at: Timestamp,
+    pub started_at: Timestamp,
     /// Clients connected to it.
-    pub(crate) connections: u64,
+    pub connections: u64,
     /// Its copies of shards, the meta group among them.
-    pub(crate) copies: Vec<CopyReport>,
+    pub copies: Vec<CopyReport>,
     /// What is wrong with it as a whole, in words.
-    pub(crate) ailments: Vec<String>,
+    pub ailments: Vec<String>,
 }
 
 /// What a node says whose disk takes no writes. Others know it by these words, so they stay as they are.
@@ -59,7 +59,7 @@ pub(super) fn clock_ailment(furthest: ClockOffset) -> String {
 }
 
 /// How far one clock is from another, in words that are followed by the other.
-pub(crate) fn distance(ahead_ms: i64) -> String {
+pub fn distance(ahead_ms: i64) -> String {
     let (tenths, side) = (
         ahead_ms.unsigned_abs() / 100,
         if ahead_ms < 0 { "behind" } else { "ahead of" },
@@ -69,26 +69,26 @@ pub(crate) fn distance(ahead_ms: i64) -> String {
 
 /// A copy of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CopyReport {
+pub struct CopyReport {
     /// Of which shard.
-    pub(crate) shard: ShardId,
+    pub shard: ShardId,
     /// The word for what the node is in the shard's group.
-    pub(crate) role: String,
+    pub role: String,
     /// The term in which the node owns the shard and serves.
-    pub(crate) term: Option<Term>,
+    pub term: Option<Term>,
     /// Last entry applied.
-    pub(crate) applied: u64,
+    pub applied: u64,
     /// Last entry in the log.
-    pub(crate) last_log: Option<u64>,
+    pub last_log: Option<u64>,
     /// Why it serves nothing, if so.
-    pub(crate) damage: Option<String>,
+    pub damage: Option<String>,
     /// Who votes and who only listens, as this copy knows it.
-    pub(crate) members: Option<(Vec<NodeId>, Vec<NodeId>)>,
+    pub members: Option<(Vec<NodeId>, Vec<NodeId>)>,
 }
 
 impl CopyReport {
     /// From what the shards of this node say.
-    pub(crate) fn new(status: ShardStatus, members: Option<Members>) -> Self {
+    pub fn new(status: ShardStatus, members: Option<Members>) -> Self {
         let list = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
         Self {
             shard: status.shard,

@@ -18,22 +18,26 @@ use umbel_core::{
     message::Message,
     time::Timestamp,
 };
-use umbel_http::{Carried, usage::Usage};
 use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 
 use super::{
-    cuts::{Cut, Part},
-    gather::{Operations, Parts},
-    media::{MediaAnswer, MediaAsk},
+    peers::refused,
     report::Report,
+    service::{ClusterService, LocalNode},
+    snapshot_readers::{Cut, Part},
+    usage::Usage,
+};
+use crate::{
+    events::{MediaAnswer, MediaAsk},
+    feed::Carried,
+    identity::Attachment,
     sinks::{SinkAnswer, SinkAsk},
 };
-use crate::{identity::Attachment, peers::refused};
 
 /// A question to another node. A variant is never removed or moved while an older release may be spoken to; new ones go
 /// to the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub enum Ask {
     /// How it is.
     Report,
     /// Its view of some clients, in the order of their ids.
@@ -79,17 +83,17 @@ pub(crate) enum Ask {
 
 /// What happened on a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Events {
-    pub(crate) told: Vec<Carried>,
+pub struct Events {
+    pub told: Vec<Carried>,
     /// Where to go on.
-    pub(crate) next: u64,
+    pub next: u64,
     /// Some were lost before these.
-    pub(crate) has_gap: bool,
+    pub has_gap: bool,
 }
 
 /// Its answer, of the kind of the question.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub enum Answer {
     Report(Report),
     Clients(Vec<ClientView>),
     Client(Option<ClientView>),
@@ -108,22 +112,22 @@ pub(crate) enum Answer {
 }
 
 /// Lets other nodes ask this one.
-pub(crate) fn serve(transport: &Arc<dyn Transport>, operations: &Operations) {
-    let handler = OperatorHandler(Arc::downgrade(&operations.0));
+pub fn serve(transport: &Arc<dyn Transport>, cluster: &ClusterService) {
+    let handler = OperatorHandler(Arc::downgrade(&cluster.0));
     transport.serve(Service::Operator, Arc::new(handler));
 }
 
 /// The transport outlives what it serves, and must not keep it alive.
-struct OperatorHandler(Weak<Parts>);
+struct OperatorHandler(Weak<LocalNode>);
 
 impl Handler for OperatorHandler {
     fn request(&self, _from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let Some(parts) = self.0.upgrade() else {
             return refused("the node is stopping");
         };
-        let operations = Operations(parts);
+        let cluster = ClusterService(parts);
         match wire::decode(&body) {
-            Ok(ask) => Box::pin(async move { Ok(wire::encode(&operations.answer(ask).await?)) }),
+            Ok(ask) => Box::pin(async move { Ok(wire::encode(&cluster.answer(ask).await?)) }),
             Err(error) => refused(&error.to_string()),
         }
     }

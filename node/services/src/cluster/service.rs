@@ -19,15 +19,9 @@ use umbel_cluster::{
 };
 use umbel_core::{
     certificate::CertificateId,
-    cluster::{ClusterMap, Command, Release, Secret, Settings},
+    cluster::{Command, Release, Secret, Settings},
     ids::{ClientId, NodeId, ShardId},
     time::Timestamp,
-};
-use umbel_http::{
-    auth,
-    history::Gathered,
-    operator::{BackupStream, Cluster, Denied, Node, Operator, Shard, Token},
-    usage::ClusterUsage,
 };
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
@@ -36,18 +30,22 @@ use umbel_storage::{
 };
 
 use super::{
-    cuts::Cuts,
+    control_plane::ControlPlane,
+    model::{BackupStream, Cluster, Denied, Node, Shard, Token},
+    peers::asked,
     report::{CopyReport, Report, ailments, clock_ailment},
-    service::{Answer, Ask},
-    usage::UsageLog,
+    rpc::{Answer, Ask},
+    snapshot_readers::Cuts,
+    usage::{ClusterUsage, UsageLog},
     views::World,
 };
 use crate::{
     backup::{self, Wrapped},
+    events::LocalMedia,
+    feed,
     history::LocalHistory,
     identity::AccessControl,
-    media::LocalMedia,
-    peers::asked,
+    users,
 };
 
 /// How long a node may take to say how it is. An operator waits for the slowest.
@@ -56,43 +54,33 @@ const REPORT_WITHIN: Duration = Duration::from_secs(2);
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
 const TRANSFER_LOOK: Duration = Duration::from_millis(50);
 
-/// Where the cluster decides about itself.
-pub(crate) trait Council: Send + Sync + 'static {
-    /// What was decided so far, as this node knows it.
-    fn map(&self) -> Arc<ClusterMap>;
-    /// Decides something.
-    fn command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>>;
-    /// Makes a token.
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>>;
-}
-
 /// What operators ask of this node and, through it, of all others. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Operations(pub(crate) Arc<Parts>);
+pub struct ClusterService(pub Arc<LocalNode>);
 
 /// What it takes to answer operators.
-pub(crate) struct Parts {
-    pub(crate) shards: Arc<Shards>,
-    pub(crate) broker: Arc<Broker>,
-    pub(crate) fleet: LocalFleet,
-    pub(crate) history: LocalHistory,
-    pub(crate) media: LocalMedia,
-    pub(crate) nodes: Arc<dyn Nodes>,
+pub struct LocalNode {
+    pub shards: Arc<Shards>,
+    pub broker: Arc<Broker>,
+    pub fleet: LocalFleet,
+    pub history: LocalHistory,
+    pub media: LocalMedia,
+    pub nodes: Arc<dyn Nodes>,
     /// None in a cluster of one.
-    pub(crate) transport: Option<Arc<dyn Transport>>,
-    pub(crate) council: Arc<dyn Council>,
-    pub(crate) clock: Arc<dyn Clock>,
+    pub transport: Option<Arc<dyn Transport>>,
+    pub control_plane: Arc<dyn ControlPlane>,
+    pub clock: Arc<dyn Clock>,
     /// None in a cluster of one.
-    pub(crate) clocks: Option<Arc<ClockOffsets>>,
-    pub(crate) started_at: Timestamp,
-    pub(crate) cuts: Cuts,
-    pub(crate) usage: UsageLog,
-    pub(crate) sinks: Arc<umbel_sinks::Sinks>,
+    pub clocks: Option<Arc<ClockOffsets>>,
+    pub started_at: Timestamp,
+    pub cuts: Cuts,
+    pub usage: UsageLog,
+    pub sinks: Arc<umbel_sinks::Sinks>,
     /// Judges who is connected here.
-    pub(crate) access: Arc<AccessControl>,
+    pub access: Arc<AccessControl>,
 }
 
-impl Operations {
+impl ClusterService {
     /// This node in its own words.
     fn report(&self) -> Report {
         let status = self.0.shards.status().into_iter();
@@ -117,7 +105,7 @@ impl Operations {
     }
 
     /// What opens the secrets of the catalog, under a passphrase; `None` if nothing was ever sealed.
-    async fn wrapped_key(&self, passphrase: auth::Secret) -> Result<Option<Wrapped>, Denied> {
+    async fn wrapped_key(&self, passphrase: users::Secret) -> Result<Option<Wrapped>, Denied> {
         let key = sealing_key(self.0.shards.as_ref());
         let key = key.map_err(|error| Denied::Internal(error.to_string()))?;
         let Some(key) = key else { return Ok(None) };
@@ -158,7 +146,7 @@ impl Operations {
             },
             Ask::Cut(shard) => Answer::Cut(self.0.cuts.take(&self.0.shards, shard).await?),
             Ask::CutCatalog => Answer::Cut(self.0.cuts.take_catalog(&self.0.shards).await?),
-            Ask::Events { from } => Answer::Events(super::feed::answer(&self.0.fleet, from).await),
+            Ask::Events { from } => Answer::Events(feed::answer(&self.0.fleet, from).await),
             Ask::Part { ticket, offset } => Answer::Part(self.0.cuts.part(ticket, offset).await?),
             Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
             Ask::Sinks(ask) => Answer::Sinks(self.answer_for_sinks(ask).await?),
@@ -242,7 +230,7 @@ impl Operations {
 
     /// The cluster's id, if it has one.
     pub(crate) fn cluster_id(&self) -> Option<String> {
-        let map = self.0.council.map();
+        let map = self.0.control_plane.map();
         map.identity.map(|identity| identity.cluster.to_string())
     }
 
@@ -252,7 +240,7 @@ impl Operations {
     }
 
     /// Who owns a shard, as far as this node has heard.
-    pub(crate) fn owner(&self, shard: ShardId) -> Option<NodeId> {
+    pub fn owner(&self, shard: ShardId) -> Option<NodeId> {
         self.0.nodes.owner(shard).map(|owner| owner.node)
     }
 
@@ -286,17 +274,17 @@ impl Operations {
         World {
             me: self.0.nodes.me(),
             reports: self.reports().await,
-            map: self.0.council.map(),
+            map: self.0.control_plane.map(),
             peers: self.0.nodes.peers(),
         }
     }
 
     /// Has a command decided that release 0.1.0 would carry out in another way: whichever node leads has to be newer.
     fn new_command(&self, command: Command) -> BoxFuture<'_, Result<(), Denied>> {
-        let map = self.0.council.map();
+        let map = self.0.control_plane.map();
         let oldest = map.oldest_release();
         if oldest >= Release::V0_2 {
-            return self.0.council.command(command);
+            return self.0.control_plane.command(command);
         }
         let denied = if map.nodes.is_empty() {
             Denied::NoQuorum("this node has not heard of the others yet".to_owned())
@@ -326,83 +314,82 @@ impl Operations {
             .await
             .map_err(|_elapsed| Denied::NoQuorum(why))
     }
-}
 
-impl Operator for Operations {
-    fn sinks(&self) -> Option<&dyn umbel_http::sinks::Sinks> {
-        Some(self)
-    }
-
-    fn media(&self) -> Option<Arc<dyn umbel_http::events::MediaNodes>> {
-        Some(Arc::new(self.clone()))
-    }
-
-    fn cluster(&self) -> BoxFuture<'_, Cluster> {
+    /// The cluster in a few numbers.
+    pub fn cluster(&self) -> BoxFuture<'_, Cluster> {
         Box::pin(async { self.world().await.cluster() })
     }
 
-    fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
+    /// Every node.
+    pub fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
         Box::pin(async { self.world().await.nodes() })
     }
 
-    fn usage(&self, limit: usize) -> BoxFuture<'_, ClusterUsage> {
+    /// The newest `limit` usage samples of every node.
+    pub fn usage(&self, limit: usize) -> BoxFuture<'_, ClusterUsage> {
         Box::pin(self.usage_of_all(limit.try_into().unwrap_or(u16::MAX)))
     }
 
-    fn shards(&self) -> BoxFuture<'_, Vec<Shard>> {
+    /// Every shard.
+    pub fn shards(&self) -> BoxFuture<'_, Vec<Shard>> {
         Box::pin(async { self.world().await.shards() })
     }
 
-    fn history(&self, query: umbel_history::Query) -> BoxFuture<'_, Gathered> {
-        Box::pin(self.history_of_all(query))
-    }
-
-    fn set_draining(&self, node: u64, draining: bool) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Moves everything away from a node, or lets it come back.
+    pub fn set_draining(&self, node: u64, draining: bool) -> BoxFuture<'_, Result<(), Denied>> {
         let node = NodeId(node);
-        self.0.council.command(if draining {
+        self.0.control_plane.command(if draining {
             Command::Drain { node }
         } else {
             Command::Undrain { node }
         })
     }
 
-    fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Takes a node out for ever.
+    pub fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), Denied>> {
         let node = NodeId(node);
-        self.0.council.command(Command::Remove { node, force })
+        self.0
+            .control_plane
+            .command(Command::Remove { node, force })
     }
 
-    fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Gives a shard another owner.
+    pub fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), Denied>> {
         let (shard, to) = (ShardId(shard), NodeId(node));
         let node = Some(to);
         Box::pin(async move {
             self.0
-                .council
+                .control_plane
                 .command(Command::Prefer { shard, node })
                 .await?;
             self.transferred(shard, to).await
         })
     }
 
-    fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
-        self.0.council.create_token(ttl)
+    /// Makes a token with which one node may join.
+    pub fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, Denied>> {
+        self.0.control_plane.create_token(ttl)
     }
 
-    fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Seals gossip with a new key, and then forgets the old one. Begins it only.
+    pub fn rotate_gossip_key(&self) -> BoxFuture<'_, Result<(), Denied>> {
         let key: [u8; SECRET_BYTES] = rand::random();
         let key = Secret::new(key.to_vec());
         self.new_command(Command::RotateGossipKey { key })
     }
 
-    fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>> {
+    /// Says how long a node may be away before others get its copies; `None` leaves that to an operator.
+    pub fn set_replace_after(&self, after: Option<Duration>) -> BoxFuture<'_, Result<(), Denied>> {
         let settings = Settings {
             replace_after: after,
         };
         self.new_command(Command::Set { settings })
     }
 
-    fn backup(
+    /// Everything the cluster holds, with a consistent cut for each shard; what opens its secrets only under a passphrase.
+    pub fn backup(
         &self,
-        passphrase: Option<auth::Secret>,
+        passphrase: Option<users::Secret>,
     ) -> BoxFuture<'_, Result<BackupStream, Denied>> {
         let now = self.0.clock.wall();
         Box::pin(async move {
@@ -410,7 +397,7 @@ impl Operator for Operations {
                 Some(passphrase) => self.wrapped_key(passphrase).await?,
                 None => None,
             };
-            let parts: BackupStream = backup::write::stream(self.clone(), key, now);
+            let parts: BackupStream = backup::stream(self.clone(), key, now);
             Ok(parts)
         })
     }

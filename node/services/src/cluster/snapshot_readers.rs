@@ -23,19 +23,19 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// A snapshot that waits to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cut {
+pub struct Cut {
     /// For asking for its parts.
-    pub(crate) ticket: u64,
+    pub ticket: u64,
     /// Last entry of the log that is in it.
-    pub(crate) index: u64,
+    pub index: u64,
 }
 
 /// Bytes of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    pub(crate) bytes: Bytes,
+pub struct Part {
+    pub bytes: Bytes,
     /// Nothing follows.
-    pub(crate) is_last: bool,
+    pub is_last: bool,
 }
 
 struct Open {
@@ -46,7 +46,7 @@ struct Open {
 
 /// The snapshots being read.
 #[derive(Default)]
-pub(crate) struct Cuts {
+pub struct Cuts {
     open: Mutex<BTreeMap<u64, Open>>,
     tickets: AtomicU64,
 }

@@ -8,15 +8,17 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
-use umbel_http::operator::{Denied, Token};
 
-use super::gather::Council;
+use super::{
+    control_plane::ControlPlane,
+    model::{Denied, Token},
+};
 
 /// A cluster of one, as a map: itself, with every shard.
-pub(crate) struct Alone(Arc<ClusterMap>);
+pub struct Standalone(Arc<ClusterMap>);
 
-impl Alone {
-    pub(crate) fn new(me: NodeId, shards: u16, now: Timestamp) -> Self {
+impl Standalone {
+    pub fn new(me: NodeId, shards: u16, now: Timestamp) -> Self {
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
         let profile = Profile {
             addresses: Addresses {
@@ -51,7 +53,7 @@ impl Alone {
     }
 }
 
-impl Council for Alone {
+impl ControlPlane for Standalone {
     fn map(&self) -> Arc<ClusterMap> {
         Arc::clone(&self.0)
     }

@@ -10,10 +10,12 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     placement::REPLICAS,
 };
-use umbel_http::operator::{Cluster, Copy, GossipKey, Node, NodeState, Shard, ShardState};
 use umbel_storage::nodes::{Peer, Reach};
 
-use super::report::{CopyReport, Report};
+use super::{
+    model::{Cluster, Copy, GossipKey, Node, NodeState, Shard, ShardState},
+    report::{CopyReport, Report},
+};
 
 /// Entries from which on a copy counts as far behind. A batch or two is usual under load.
 const LAG_MAX: u64 = 1000;
@@ -21,18 +23,18 @@ const LAG_MAX: u64 = 1000;
 const LEAVES: &str = "its replicas move to other nodes, then it is removed";
 
 /// Everything that is known at one moment.
-pub(crate) struct World {
-    pub(crate) me: NodeId,
+pub(super) struct World {
+    pub me: NodeId,
     /// What should be.
-    pub(crate) map: Arc<ClusterMap>,
+    pub map: Arc<ClusterMap>,
     /// Who can be spoken to.
-    pub(crate) peers: Vec<Peer>,
+    pub peers: Vec<Peer>,
     /// What was said, this node's own words included.
-    pub(crate) reports: BTreeMap<NodeId, Report>,
+    pub reports: BTreeMap<NodeId, Report>,
 }
 
 impl World {
-    pub(crate) fn cluster(&self) -> Cluster {
+    pub(super) fn cluster(&self) -> Cluster {
         let count = |n: usize| n as u64;
         let (nodes, shards) = (self.nodes(), self.shards());
         let up = |node: &&Node| !matches!(node.state, NodeState::Down | NodeState::Unreachable);
@@ -69,12 +71,12 @@ impl World {
         })
     }
 
-    pub(crate) fn nodes(&self) -> Vec<Node> {
+    pub(super) fn nodes(&self) -> Vec<Node> {
         let members = self.map.members();
         members.map(|(id, node)| self.node(id, node)).collect()
     }
 
-    pub(crate) fn shards(&self) -> Vec<Shard> {
+    pub(super) fn shards(&self) -> Vec<Shard> {
         let shards = self.map.shards.keys().filter(|id| **id != ShardId::META);
         shards.map(|id| self.shard(*id)).collect()
     }

@@ -7,22 +7,22 @@ use umbel_core::{
     query::{Field, Query},
 };
 
-use super::Api;
+use super::DeviceService;
 
 /// Groups that are counted at once.
 const AT_ONCE: usize = 8;
 
-impl Api {
+impl DeviceService {
     /// How many devices a filter takes, and how many of them have each value of a field.
     pub(super) async fn tally_now(
         &self,
         filter: Filter,
         by: Option<String>,
     ) -> Result<Counted, Refused> {
-        let catalog = &self.instruments.catalog;
+        let catalog = &self.catalog;
         let mut names: Vec<Name> = Vec::new();
         if by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
-            catalog.read(&mut |catalog| {
+            catalog.read(|catalog| {
                 names.extend(catalog.groups_with_query().map(|(name, _)| name.clone()));
             });
         }

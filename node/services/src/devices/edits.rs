@@ -1,31 +1,33 @@
 //! What follows a change of a device's record, whichever API or enrolment made it.
 
-use umbel_actors::{DeviceView, EditError};
-use umbel_core::ids::DeviceId;
+use bytes::Bytes;
+use umbel_actors::{DeviceView, EditError, ports::BoxFuture};
+use umbel_core::{device::Attributes, ids::DeviceId};
 use umbel_mqtt::broker::Kick;
 
+use super::{DeviceService, registry_events};
 use crate::{
-    aws::registry_events,
-    port::{Backend, BoxFuture},
+    Services,
+    error::{Kind, ServiceError},
 };
 
 /// Makes a change and publishes its events. While groups have policies, a device whose groups change connects anew to get theirs.
 /// `after` finds the device in the outcome, unless it is gone.
 pub(super) async fn change_device<T>(
-    backend: &dyn Backend,
+    devices: &DeviceService,
     id: &DeviceId,
     change: BoxFuture<'_, Result<T, EditError>>,
     after: fn(&T) -> Option<&DeviceView>,
 ) -> Result<T, EditError> {
     let (mut has_events, mut has_policies) = (false, false);
-    backend.catalog().read(&mut |catalog| {
+    devices.catalog.read(|catalog| {
         has_events = registry_events::are_wanted_of_devices(catalog);
         has_policies = catalog.has_group_policies();
     });
     if !has_events && !has_policies {
         return change.await;
     }
-    let before = backend.device(id).await.map_err(EditError::Refused)?;
+    let before = devices.get(id).await.map_err(EditError::Refused)?;
     let outcome = change.await?;
     let (before, after) = (before.as_ref(), after(&outcome));
     if let Some((before, after)) = before.zip(after)
@@ -37,8 +39,51 @@ pub(super) async fn change_device<T>(
             clean_session: false,
             prevent_will: true,
         };
-        backend.kick(&after.id, how).await;
+        devices.clients.kick(&after.id, how).await;
     }
-    registry_events::device_changed(backend, before, after).await;
+    registry_events::device_changed(devices, before, after).await;
     Ok(outcome)
+}
+
+/// Puts a device on the list that was seen before anybody registered it.
+pub async fn listed(
+    services: &Services,
+    id: &DeviceId,
+    written: Result<DeviceView, EditError>,
+) -> Result<DeviceView, EditError> {
+    let device = written?;
+    if device.record.listed {
+        return Ok(device);
+    }
+    let nothing_new = Bytes::from_static(b"{}");
+    match services.devices.create(id, nothing_new).await {
+        Err(EditError::Exists) => Ok(device),
+        listed => listed,
+    }
+}
+
+/// Whether the world changed between our read and our write.
+pub fn is_race(error: &EditError) -> bool {
+    matches!(
+        error,
+        EditError::PreconditionFailed { .. } | EditError::NotFound | EditError::Exists
+    )
+}
+
+pub fn outrun() -> ServiceError {
+    ServiceError::new(Kind::Conflict)
+        .with_detail("concurrent requests keep changing this device: retry")
+}
+
+/// Refuses what a device must not become.
+pub fn admitted(
+    services: &Services,
+    now: &Attributes,
+    next: &Attributes,
+) -> Result<(), ServiceError> {
+    let admitted = services.catalog.admits(now, next);
+    admitted.map_err(|fault| {
+        let pointer = format!("#{}", fault.pointer);
+        ServiceError::invalid(pointer, "invalid", fault.detail)
+    })
 }

@@ -13,11 +13,14 @@ use umbel_core::{
 };
 
 use super::{
-    catalog::{GROUPS, TYPES, member, said},
-    names::{ACCOUNT, arn, id, thing_id},
-    wire::both,
+    DeviceService,
+    arn::{ACCOUNT, THING_GROUP, THING_TYPE, arn, id, resource_id, thing_id},
 };
-use crate::{catalog::Refused, port::Backend};
+use crate::{
+    Services,
+    catalog::Refused,
+    json::{both, member, said},
+};
 
 /// An ARN has a region, and a cluster has none.
 const REGION: &str = "us-east-1";
@@ -31,7 +34,7 @@ struct Event {
 }
 
 /// Whether anybody wants to hear of changes of devices.
-pub(crate) fn are_wanted_of_devices(catalog: &Catalog) -> bool {
+pub fn are_wanted_of_devices(catalog: &Catalog) -> bool {
     let families = [
         EventType::Thing,
         EventType::ThingGroupMembership,
@@ -41,32 +44,26 @@ pub(crate) fn are_wanted_of_devices(catalog: &Catalog) -> bool {
 }
 
 /// Publishes the events of a device that was made, changed or deleted.
-pub(crate) async fn device_changed(
-    backend: &dyn Backend,
+pub async fn device_changed(
+    devices: &DeviceService,
     before: Option<&DeviceView>,
     after: Option<&DeviceView>,
 ) {
-    publish(backend, of_thing(before, after)).await;
+    publish(devices, of_thing(before, after)).await;
 }
 
 /// Makes a prepared change of the catalog, and publishes its events.
-pub(crate) async fn change_catalog(
-    backend: &dyn Backend,
-    change: Change,
-) -> Result<Outcome, Refused> {
-    let (catalog, kind, name) = (backend.catalog(), change.kind, change.name.clone());
+pub async fn change_catalog(services: &Services, change: Change) -> Result<Outcome, Refused> {
+    let (catalog, kind, name) = (&services.catalog, change.kind, change.name.clone());
     if ![Kind::Group, Kind::Type].contains(&kind) {
         return catalog.change(change).await;
     }
     let look = || {
-        let mut found = None;
-        catalog.read(&mut |all| {
-            found = all
-                .get(kind, &name)
+        catalog.read(|all| {
+            all.get(kind, &name)
                 .cloned()
-                .map(|one| (one, all.above(&name)));
-        });
-        found
+                .map(|one| (one, all.above(&name)))
+        })
     };
     let before = look();
     let outcome = catalog.change(change).await?;
@@ -94,7 +91,7 @@ pub(crate) async fn change_catalog(
         },
         None => {},
     }
-    publish(backend, events).await;
+    publish(&services.devices, events).await;
     Ok(outcome)
 }
 
@@ -147,8 +144,8 @@ fn of_thing(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Even
         subject: format!("thingGroupMembership/thingGroup/{group}/thing/{name}"),
         operation,
         details: json!({
-            "groupArn": arn(REGION, GROUPS.word, group.as_str()),
-            "groupId": GROUPS.id(group),
+            "groupArn": arn(REGION, THING_GROUP, group.as_str()),
+            "groupId": resource_id(THING_GROUP, group),
             "thingArn": arn(REGION, "thing", name),
             "thingId": thing_id,
             "membershipId": id(&format!("{group}/{thing_id}")),
@@ -164,7 +161,7 @@ fn of_type(name: &Name, one: &Resource, operation: &'static str) -> Event {
         subject: format!("thingType/{name}"),
         operation,
         details: json!({
-            "thingTypeId": TYPES.id(name),
+            "thingTypeId": resource_id(THING_TYPE, name),
             "thingTypeName": name,
             "isDeprecated": is_deprecated,
             "deprecationDate": is_deprecated.then(|| one.changed_at.millis()),
@@ -177,18 +174,18 @@ fn of_type(name: &Name, one: &Resource, operation: &'static str) -> Event {
 fn of_group(name: &Name, one: &Resource, above: &[Name], operation: &'static str) -> Event {
     let says = said(one);
     let from_root = above.iter().rev().map(|group| {
-        json!({ "groupArn": arn(REGION, GROUPS.word, group.as_str()), "groupId": GROUPS.id(group) })
+        json!({ "groupArn": arn(REGION, THING_GROUP, group.as_str()), "groupId": resource_id(THING_GROUP, group) })
     });
     Event {
         family: EventType::ThingGroup,
         subject: format!("thingGroup/{name}"),
         operation,
         details: json!({
-            "thingGroupId": GROUPS.id(name),
+            "thingGroupId": resource_id(THING_GROUP, name),
             "thingGroupName": name,
             "versionNumber": one.revision,
             "parentGroupName": above.first(),
-            "parentGroupId": above.first().map(|parent| GROUPS.id(parent)),
+            "parentGroupId": above.first().map(|parent| resource_id(THING_GROUP, parent)),
             "description": member(&says, "description"),
             "rootToParentThingGroups": from_root.collect::<Vec<_>>(),
             "attributes": member(&says, "attributes"),
@@ -203,24 +200,20 @@ fn of_parent(child: &Name, parent: &Name, operation: &'static str) -> Event {
         subject: format!("thingGroupHierarchy/thingGroup/{parent}/childThingGroup/{child}"),
         operation,
         details: json!({
-            "thingGroupId": GROUPS.id(parent),
+            "thingGroupId": resource_id(THING_GROUP, parent),
             "thingGroupName": parent,
-            "childGroupId": GROUPS.id(child),
+            "childGroupId": resource_id(THING_GROUP, child),
             "childGroupName": child,
         }),
     }
 }
 
-fn is_on(backend: &dyn Backend, family: EventType) -> bool {
-    let mut is_on = false;
-    backend
-        .catalog()
-        .read(&mut |catalog| is_on = catalog.publishes(family));
-    is_on
+fn is_on(devices: &DeviceService, family: EventType) -> bool {
+    devices.catalog.read(|catalog| catalog.publishes(family))
 }
 
-async fn publish(backend: &dyn Backend, mut events: Vec<Event>) {
-    events.retain(|event| is_on(backend, event.family));
+async fn publish(devices: &DeviceService, mut events: Vec<Event>) {
+    events.retain(|event| is_on(devices, event.family));
     for Event {
         family,
         subject,
@@ -230,7 +223,7 @@ async fn publish(backend: &dyn Backend, mut events: Vec<Event>) {
     {
         let (topic, now) = (
             format!("$aws/events/{subject}/{operation}"),
-            backend.shared_now(),
+            devices.clock.shared(),
         );
         let head = json!({
             "eventType": format!("{}_EVENT", family.word().to_uppercase()),
@@ -241,7 +234,7 @@ async fn publish(backend: &dyn Backend, mut events: Vec<Event>) {
         });
         let payload = both(head, details).to_string().into();
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, now);
-        if let Err(error) = backend.publish(message).await {
+        if let Err(error) = devices.clients.publish(message).await {
             tracing::warn!(%error, subject, operation, "a registry event did not reach all subscribers");
         }
     }

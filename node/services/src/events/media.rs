@@ -1,6 +1,6 @@
 //! The media of this node, and what is done for events unasked: they expire, and files that none holds are deleted.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::{sync::Mutex, time::sleep};
@@ -16,8 +16,6 @@ use umbel_storage::{
     space::{Probe, probe_of},
 };
 
-use crate::config::Config;
-
 /// Between two rounds, unless there is more to do.
 const ROUND_EVERY: Duration = Duration::from_secs(5);
 /// Between two rounds while there is: devices and the log get their turn.
@@ -25,10 +23,16 @@ const ROUND_AGAIN: Duration = Duration::from_millis(50);
 /// Files that are deleted at once.
 const AT_ONCE: usize = 16;
 
+pub struct MediaSettings {
+    pub files: umbel_media::Config,
+    pub event_retention: Duration,
+    pub data_dir: PathBuf,
+}
+
 /// The media of this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LocalMedia {
-    pub(crate) files: Media,
+pub struct LocalMedia {
+    pub files: Media,
     router: FleetRouter,
     nodes: Arc<dyn Nodes>,
     collecting: Arc<Mutex<()>>,
@@ -36,7 +40,7 @@ pub(crate) struct LocalMedia {
 
 /// Why garbage stays for now.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Uncollected {
+pub enum Uncollected {
     #[error(transparent)]
     Refused(#[from] Refused),
     #[error(transparent)]
@@ -45,21 +49,23 @@ pub(crate) enum Uncollected {
 
 impl LocalMedia {
     /// Its rounds go on as long as the second is kept.
-    pub(crate) fn start(
-        config: &Config,
+    pub fn start(
+        settings: MediaSettings,
         (router, shards): (&FleetRouter, u16),
         nodes: &Arc<dyn Nodes>,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<(Self, AbortOnDropHandle<()>)> {
-        let settings = config.events.media.clone();
-        let keep = (config.events.keep, settings.keep);
+        let keep = (settings.event_retention, settings.files.keep);
         let machine = Machine {
             clock: Arc::clone(clock),
             // The folder may be a link to a disk of its own, or not be there yet.
-            probes: [probe_of(&settings.folder), probe_of(&config.node.data_dir)],
+            probes: [
+                probe_of(&settings.files.folder),
+                probe_of(&settings.data_dir),
+            ],
         };
         let media = Self {
-            files: Media::open(settings, (nodes.me(), shards), Arc::new(machine))?,
+            files: Media::open(settings.files, (nodes.me(), shards), Arc::new(machine))?,
             router: router.clone(),
             nodes: Arc::clone(nodes),
             collecting: Arc::default(),
@@ -106,7 +112,7 @@ impl LocalMedia {
     }
 
     /// Deletes the files that events let go: those on this disk, and those in the bucket if their shard is this node's.
-    pub(crate) async fn collect(&self) -> Result<(), Uncollected> {
+    pub async fn collect(&self) -> Result<(), Uncollected> {
         let _turn = self.collecting.lock().await;
         let store = self.router.event_store()?;
         while self

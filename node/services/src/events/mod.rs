@@ -1,8 +1,7 @@
 //! Events of devices together with their media: the file first, then the row that names it; and reading through any node.
 
-mod download;
-
-use std::{io, sync::Arc};
+mod media;
+mod peers;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
@@ -13,46 +12,36 @@ use umbel_core::{
 };
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
 
-use crate::{
-    port::{Backend, BoxFuture},
-    problem::{Kind, Problem},
+pub use self::{
+    media::{LocalMedia, MediaSettings},
+    peers::{MediaAnswer, MediaAsk},
 };
-
-/// The media of all nodes.
-pub trait MediaNodes: Send + Sync + 'static {
-    /// Those of this one.
-    fn local(&self) -> &Media;
-    /// At most [`CHUNK_BYTES_MAX`] of a file, wherever it lies.
-    fn read(
-        &self,
-        file: MediaFile,
-        offset: u64,
-        bytes: usize,
-    ) -> BoxFuture<'_, Result<Bytes, MediaError>>;
-    /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
-    fn collect(&self) -> BoxFuture<'_, Vec<NodeId>>;
-}
+use crate::{
+    Services,
+    cluster::ClusterService,
+    error::{Kind, ServiceError},
+};
 
 /// Events with their media. Cheap to clone.
 #[derive(Clone)]
-pub struct Events {
+pub struct EventService {
     /// The rows.
     pub store: EventStore,
-    nodes: Arc<dyn MediaNodes>,
+    nodes: ClusterService,
 }
 
-impl Events {
+impl EventService {
     /// Those of a node; there are none before every node of the cluster knows them.
-    pub fn of(backend: &dyn Backend) -> Result<Self, Refused> {
+    pub fn of(services: &Services) -> Result<Self, Refused> {
         Ok(Self {
-            store: backend.event_store()?,
-            nodes: backend.operator().media().ok_or(Refused::Unavailable)?,
+            store: services.fleet.event_store()?,
+            nodes: services.cluster.clone(),
         })
     }
 
     /// Where uploads go.
     pub fn media(&self) -> &Media {
-        self.nodes.local()
+        self.nodes.media()
     }
 
     /// Merges parts, each with the attachments of its file, into the events of a device; `None` if there is no such device. A file
@@ -83,7 +72,7 @@ impl Events {
 
     /// Deletes now, on every node, the files of events that were deleted; which nodes will do it later.
     pub async fn collect(&self) -> Vec<NodeId> {
-        self.nodes.collect().await
+        self.nodes.collect_media().await
     }
 
     /// A whole attachment, in memory.
@@ -93,29 +82,29 @@ impl Events {
     }
 
     /// Some bytes of a file, each chunk read when it is wanted.
-    fn chunks(
+    pub fn chunks(
         &self,
         file: MediaFile,
         offset: u64,
         bytes: u64,
     ) -> impl Stream<Item = Result<Bytes, MediaError>> + Send + use<> {
-        let (nodes, end) = (Arc::clone(&self.nodes), offset.saturating_add(bytes));
+        let (nodes, end) = (self.nodes.clone(), offset.saturating_add(bytes));
         stream::try_unfold(offset, move |offset| {
-            let nodes = Arc::clone(&nodes);
+            let nodes = nodes.clone();
             async move {
                 let left = usize::try_from(end - offset).unwrap_or(usize::MAX);
                 let bytes = left.min(CHUNK_BYTES_MAX);
                 if bytes == 0 {
                     return Ok(None);
                 }
-                let chunk = nodes.read(file, offset, bytes).await?;
+                let chunk = nodes.read_media(file, offset, bytes).await?;
                 Ok(Some((chunk, offset + bytes as u64)))
             }
         })
     }
 }
 
-impl From<MediaError> for Problem {
+impl From<MediaError> for ServiceError {
     fn from(error: MediaError) -> Self {
         let kind = match &error {
             MediaError::TooLarge(_) => Kind::TooLarge,
@@ -132,9 +121,4 @@ impl From<MediaError> for Problem {
         };
         Self::new(kind).with_detail(error.to_string())
     }
-}
-
-/// For a body that has begun: its connection ends.
-fn broken(error: MediaError) -> io::Error {
-    io::Error::other(error)
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{TryStreamExt as _, future::join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use umbel_actors::ports::BoxFuture;
@@ -11,17 +11,16 @@ use umbel_core::{
     event::{MediaFile, Place},
     ids::NodeId,
 };
-use umbel_http::events::MediaNodes;
 use umbel_media::{Media, MediaError};
 
-use super::{Answer, Ask, Operations};
+use crate::cluster::{Answer, Ask, ClusterService};
 
 /// A disk is read, or files are deleted. A node that is down is not waited for.
 const WITHIN: Duration = Duration::from_secs(10);
 
 /// A question about the media of a node. New ones go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MediaAsk {
+pub enum MediaAsk {
     Read {
         file: MediaFile,
         offset: u64,
@@ -33,14 +32,14 @@ pub(crate) enum MediaAsk {
 
 /// Its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum MediaAnswer {
+pub enum MediaAnswer {
     Chunk(Bytes),
     Gone,
     Collected,
 }
 
-impl Operations {
-    pub(super) async fn answer_for_media(&self, ask: MediaAsk) -> Result<MediaAnswer, String> {
+impl ClusterService {
+    pub(crate) async fn answer_for_media(&self, ask: MediaAsk) -> Result<MediaAnswer, String> {
         let MediaAsk::Read {
             file,
             offset,
@@ -53,7 +52,7 @@ impl Operations {
                 .map(|()| MediaAnswer::Collected)
                 .map_err(|why| why.to_string());
         };
-        match self.local().read(file, offset, bytes as usize).await {
+        match self.media().read(file, offset, bytes as usize).await {
             Ok(chunk) => Ok(MediaAnswer::Chunk(chunk)),
             Err(MediaError::Gone) => Ok(MediaAnswer::Gone),
             Err(error) => {
@@ -62,14 +61,14 @@ impl Operations {
             },
         }
     }
-}
 
-impl MediaNodes for Operations {
-    fn local(&self) -> &Media {
+    /// Those of this one.
+    pub fn media(&self) -> &Media {
         &self.0.media.files
     }
 
-    fn read(
+    /// At most [`CHUNK_BYTES_MAX`] of a file, wherever it lies.
+    pub(crate) fn read_media(
         &self,
         file: MediaFile,
         offset: u64,
@@ -79,11 +78,11 @@ impl MediaNodes for Operations {
             let node = match file.place {
                 Place::Node(node) if node != self.0.nodes.me() => node,
                 Place::Node(_) | Place::Bucket => {
-                    return self.local().read(file, offset, bytes).await;
+                    return self.media().read(file, offset, bytes).await;
                 },
             };
             // Removed, or of the cluster whose backup this one was made from.
-            if !self.0.council.map().nodes.contains_key(&node) {
+            if !self.0.control_plane.map().nodes.contains_key(&node) {
                 return Err(MediaError::Gone);
             }
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -100,7 +99,8 @@ impl MediaNodes for Operations {
         })
     }
 
-    fn collect(&self) -> BoxFuture<'_, Vec<NodeId>> {
+    /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
+    pub(crate) fn collect_media(&self) -> BoxFuture<'_, Vec<NodeId>> {
         Box::pin(async move {
             let peers = self.0.nodes.peers().into_iter().map(|peer| peer.node);
             let asked = peers.chain([self.0.nodes.me()]).map(|node| async move {

@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 use umbel_actors::{FleetEvent, FleetEventKind};
 use utoipa::ToSchema;
 
-use crate::api::{
-    devices::model::{State, presence as of_name},
-    shadows::model::CLASSIC,
+use crate::{
+    devices::{CLASSIC, State, presence as of_name},
+    time::Moment,
 };
-use crate::time::Moment;
 
 /// A change event of a device or an app.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]

@@ -11,16 +11,10 @@ use tokio::{
 };
 use umbel_actors::{Delivery, LocalFleet};
 use umbel_core::ids::NodeId;
-use umbel_http::{
-    carried,
-    port::{EventStream, Feed},
-};
 use umbel_storage::nodes::Reach;
 
-use super::{
-    gather::Operations,
-    service::{Answer, Ask, Events},
-};
+use super::{EventStream, Feed, carried};
+use crate::cluster::{Answer, Ask, ClusterService, Events};
 
 /// How long a node waits for something to happen before it says that nothing did.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -34,7 +28,7 @@ const EVENTS_MAX: usize = 256;
 const WAITING_MAX: usize = 1024;
 
 /// Answers another node.
-pub(super) async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
+pub async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
     let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
     let mut answer = Events {
         told: Vec::new(),
@@ -60,10 +54,10 @@ pub(super) async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
 }
 
 /// What happens on all other nodes, those that come later included.
-pub(super) fn of_others(operations: Operations) -> EventStream {
+pub(super) fn of_others(cluster: ClusterService) -> EventStream {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let mut listening = JoinSet::new();
-    listening.spawn(listen(operations, sender));
+    listening.spawn(listen(cluster, sender));
     // With the stream go its tasks.
     let state = (receiver, listening);
     Box::pin(stream::unfold(state, async |(mut receiver, listening)| {
@@ -72,15 +66,15 @@ pub(super) fn of_others(operations: Operations) -> EventStream {
     }))
 }
 
-async fn listen(operations: Operations, sender: mpsc::Sender<Feed>) {
-    let mut changes = operations.0.nodes.changes();
+async fn listen(cluster: ClusterService, sender: mpsc::Sender<Feed>) {
+    let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
     let mut asked: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     loop {
         asked.retain(|_, task| !task.is_finished());
-        for peer in operations.0.nodes.peers() {
+        for peer in cluster.0.nodes.peers() {
             if peer.reach == Reach::Connected && !asked.contains_key(&peer.node) {
-                let task = follow(operations.clone(), peer.node, sender.clone());
+                let task = follow(cluster.clone(), peer.node, sender.clone());
                 asked.insert(peer.node, tasks.spawn(task));
             }
         }
@@ -91,19 +85,14 @@ async fn listen(operations: Operations, sender: mpsc::Sender<Feed>) {
 }
 
 /// Follows one node until it leaves the cluster or nobody listens any more.
-async fn follow(operations: Operations, node: NodeId, sender: mpsc::Sender<Feed>) {
+async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed>) {
     let mut from = None;
     loop {
-        let answer = operations
+        let answer = cluster
             .ask_one(node, Ask::Events { from }, ANSWER_WITHIN)
             .await;
         let Ok(Answer::Events(answer)) = answer else {
-            let is_known = operations
-                .0
-                .nodes
-                .peers()
-                .iter()
-                .any(|peer| peer.node == node);
+            let is_known = cluster.0.nodes.peers().iter().any(|peer| peer.node == node);
             if !is_known || sender.is_closed() {
                 return;
             }

@@ -22,9 +22,9 @@ use tokio::{
 };
 use umbel_core::time::Timestamp;
 
-use crate::{
-    api::feed::model::{Change, Event},
-    port::{EventStream, Feed},
+use super::{
+    EventStream, Feed,
+    model::{Change, Event},
 };
 
 /// Events that are kept for readers that come back.

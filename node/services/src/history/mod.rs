@@ -1,8 +1,10 @@
 //! The history of this node: what the fleet tells goes into the store, and other nodes may ask for it.
 
+pub mod presence;
 mod recorder;
+mod service;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use umbel_actors::{LocalFleet, ports::Clock};
@@ -11,7 +13,7 @@ use umbel_history::{Answer, Environment, History, Query};
 use umbel_storage::space::{Probe, probe_of};
 
 use self::recorder::Recorder;
-use crate::config::Config;
+pub use self::service::{Gaps, HEARTBEAT, HistoryService, Inquiry, too_large};
 
 /// Queries that are answered at once. Each takes a thread and a core; more wait their turn.
 const READERS_MAX: usize = 4;
@@ -20,23 +22,24 @@ const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// The store of this node, if it keeps a history. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LocalHistory {
+pub struct LocalHistory {
     store: Option<Arc<History>>,
     readers: Arc<Semaphore>,
 }
 
 impl LocalHistory {
     /// Records what a fleet tells from now on. Call it before the fleet recovers: that is when devices are found to be gone.
-    pub(crate) fn start(
-        config: &Config,
+    pub fn start(
+        settings: Option<umbel_history::Config>,
+        data_dir: &Path,
         fleet: &LocalFleet,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<Self> {
-        let store = config.history.clone().map(|history| {
+        let store = settings.map(|history| {
             let machine = Machine {
                 clock: Arc::clone(clock),
                 // The folder may be a link to a disk of its own, or not be there yet.
-                probes: [probe_of(&history.folder), probe_of(&config.node.data_dir)],
+                probes: [probe_of(&history.folder), probe_of(data_dir)],
             };
             History::start(history, Arc::new(machine)).map(Arc::new)
         });
@@ -53,7 +56,7 @@ impl LocalHistory {
     }
 
     /// `None` while the store starts or stops.
-    pub(crate) async fn answer(&self, query: Query) -> Option<Answer> {
+    pub async fn answer(&self, query: Query) -> Option<Answer> {
         let Some(store) = self.store.clone() else {
             return Some(Answer::default());
         };
@@ -67,7 +70,7 @@ impl LocalHistory {
     }
 
     /// Writes what waits, unless the disk does not answer: that must not hold up the end.
-    pub(crate) async fn stop(self) {
+    pub async fn stop(self) {
         let Some(store) = self.store else { return };
         let stopped = spawn_blocking(move || store.stop());
         if timeout(STOP_WITHIN, stopped).await.is_err() {

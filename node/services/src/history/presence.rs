@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use umbel_core::{device::Presence, ids::NodeId, time::Timestamp};
 use umbel_history::{Devices, FirstChange, KeyRange, Query};
 
-use super::{Inquiry, too_large};
-use crate::{port::Backend, problem::Problem};
+use super::service::{Inquiry, too_large};
+use crate::{Services, error::ServiceError};
 
 /// How the devices were at some time that have changed since.
 #[derive(Debug, Default)]
-pub(crate) struct PastPresence {
+pub struct PastPresence {
     changed: BTreeMap<String, Option<Presence>>,
     /// Nodes that did not answer: the changes that they saw are not known.
-    pub(crate) missing: Vec<NodeId>,
+    pub missing: Vec<NodeId>,
 }
 
 impl PastPresence {
     /// The devices that have changed, of anybody's scope, each with the state that it had: `None` if it did not exist, or nobody knows.
-    pub(crate) fn devices(&self) -> impl Iterator<Item = (&str, Option<Presence>)> {
+    pub fn devices(&self) -> impl Iterator<Item = (&str, Option<Presence>)> {
         let changed = self.changed.iter();
         changed.map(|(id, state)| (id.as_str(), *state))
     }
 }
 
 /// Asks for the whole fleet, in as many parts as it takes.
-pub(crate) async fn changed_since(
-    backend: &dyn Backend,
+pub async fn changed_since(
+    services: &Services,
     at: Timestamp,
-) -> Result<PastPresence, Problem> {
-    let (mut inquiry, mut changed) = (Inquiry::new(backend), BTreeMap::new());
+) -> Result<PastPresence, ServiceError> {
+    let (mut inquiry, mut changed) = (Inquiry::new(services), BTreeMap::new());
     let mut shares = vec![KeyRange::ALL];
     while let Some(share) = shares.pop() {
         let query = Query::FirstChanges {

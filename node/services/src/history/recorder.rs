@@ -12,7 +12,8 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_history::{Event, History, Kind, Standing};
-use umbel_http::history::HEARTBEAT;
+
+use super::service::HEARTBEAT;
 
 pub(super) struct Recorder(pub(super) Arc<History>);
 

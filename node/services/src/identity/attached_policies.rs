@@ -30,12 +30,12 @@ pub(super) const LOOKS: u8 = 2;
 
 /// What is attached to a certificate, as nodes tell each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Attachment {
-    pub(crate) id: CertificateId,
+pub struct Attachment {
+    pub id: CertificateId,
     /// Of its row, as is the next.
-    pub(crate) revision: u64,
-    pub(crate) changed_at: Timestamp,
-    pub(crate) policies: Vec<Name>,
+    pub revision: u64,
+    pub changed_at: Timestamp,
+    pub policies: Vec<Name>,
 }
 
 impl From<&Certificate> for Attachment {

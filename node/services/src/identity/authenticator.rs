@@ -6,8 +6,7 @@ use umbel_mqtt::authenticate::{
     AuthError, Authenticator, ByProfile, Credentials, Denied, Identity, Known, Standing,
 };
 
-use super::{AccessControl, Invalid, device_context};
-use crate::config;
+use super::{AccessControl, device_context, settings::AuthMethod, trust_store::Invalid};
 
 impl Authenticator for AccessControl {
     fn identify<'a>(
@@ -48,8 +47,8 @@ impl Authenticator for AccessControl {
             return Standing::AsBefore;
         };
         match rule.identity {
-            config::Identity::Anonymous => Standing::AsBefore,
-            config::Identity::Password => {
+            AuthMethod::Anonymous => Standing::AsBefore,
+            AuthMethod::Password => {
                 let account = self.policies.account(known.principal);
                 match account.and_then(|account| account.policy) {
                     Some(policy) => {
@@ -58,12 +57,12 @@ impl Authenticator for AccessControl {
                     None => Standing::Over,
                 }
             },
-            config::Identity::ClientId => {
+            AuthMethod::ClientId => {
                 let mut context = Context::new(known.client.clone());
                 context.thing = known.client.as_device();
                 Standing::Under(self.policies.device().compile(&context))
             },
-            config::Identity::Certificate | config::Identity::SharedCertificate => {
+            AuthMethod::Certificate | AuthMethod::SharedCertificate => {
                 let chain = known.certificates.unwrap_or_default();
                 let bearer = match self.authorities.judge(chain, self.clock.wall()) {
                     Ok(valid) => valid.bearer,
@@ -76,7 +75,7 @@ impl Authenticator for AccessControl {
                 if self.sites_of(chain).is_err() {
                     return Standing::Over;
                 }
-                let is_own = rule.identity == config::Identity::Certificate;
+                let is_own = rule.identity == AuthMethod::Certificate;
                 if let Some(standing) =
                     self.standing_by_profile(known.client, &bearer, chain, is_own)
                 {

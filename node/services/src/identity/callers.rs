@@ -2,9 +2,9 @@
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{Refused, ports::BoxFuture};
-use umbel_http::{Caller, Identify};
 
 use super::{AccessControl, device_context};
+use crate::access::Caller;
 
 impl AccessControl {
     /// Who calls the data plane: the device that the certificate names, under the rules it connects by.
@@ -57,10 +57,10 @@ impl AccessControl {
             device,
         }))
     }
-}
 
-impl Identify for AccessControl {
-    fn identify<'a>(
+    /// The caller, `None` if its certificate is no longer good or its device is not admitted; asked for every request. The
+    /// chain, leaf first, was verified when its TLS session began.
+    pub fn identify<'a>(
         &'a self,
         certificates: &'a [CertificateDer<'static>],
     ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {

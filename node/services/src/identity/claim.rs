@@ -12,8 +12,12 @@ use umbel_mqtt::{
 };
 use umbel_pki::template_of_claim;
 
-use super::{AccessControl, Invalid, Newcomer, certificates::Valid, denied};
-use crate::config;
+use super::{
+    AccessControl, denied,
+    jit::Newcomer,
+    settings::AuthMethod,
+    trust_store::{Invalid, Valid},
+};
 
 /// How their names begin here. No device can be called so: whatever such a client calls itself, it takes nobody's place.
 const PREFIX: &str = "claim/";
@@ -22,16 +26,16 @@ const BOUND: &str = "claim-for/";
 
 /// Who asks for an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claimant<'a> {
+pub struct Claimant<'a> {
     /// The only template by which they may ask.
-    pub(crate) template: Option<&'a str>,
+    pub template: Option<&'a str>,
     /// What they call themselves.
-    pub(crate) client: &'a str,
+    pub client: &'a str,
 }
 
 impl<'a> Claimant<'a> {
     /// From the name that such a client has here.
-    pub(crate) fn of(client: &'a ClientId) -> Self {
+    pub fn of(client: &'a ClientId) -> Self {
         let name = client.as_str();
         let bound = name.strip_prefix(BOUND);
         match bound.and_then(|rest| rest.split_once('/')) {
@@ -80,9 +84,9 @@ impl AccessControl {
     }
 
     /// Whether each client of a listener shows a certificate of its own or, if it is no device, one for bootstrap.
-    pub fn takes_own_certificates(&self, listener: &ListenerId) -> bool {
+    pub(crate) fn takes_own_certificates(&self, listener: &ListenerId) -> bool {
         let rule = self.rules.get(listener.as_str());
-        rule.is_some_and(|rule| rule.identity == config::Identity::Certificate)
+        rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
     }
 
     /// What somebody is told whose certificate is one for bootstrap, and not good any more. The provisioning log hears of it.

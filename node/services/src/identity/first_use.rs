@@ -12,11 +12,11 @@ const QUEUED_BYTES_MAX: usize = 48 << 20;
 const SEEN_MAX: usize = 900_000;
 
 /// A certificate and the device that authenticated with it.
-pub(crate) type FirstUse = (CertificateDer<'static>, DeviceId);
+pub(super) type FirstUse = (CertificateDer<'static>, DeviceId);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct FirstUses(Mutex<Queue>);
+pub struct FirstUses(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -45,7 +45,7 @@ impl FirstUses {
     }
 
     /// Removes the oldest entries.
-    pub(crate) fn take(&self, limit: usize) -> Vec<FirstUse> {
+    pub fn take(&self, limit: usize) -> Vec<FirstUse> {
         let mut queue = self.0.lock();
         let count = limit.min(queue.waiting.len());
         let taken: Vec<_> = queue.waiting.drain(..count).collect();

@@ -16,7 +16,7 @@ use umbel_core::{
 };
 use umbel_pki::Bearer;
 
-use super::{AccessControl, attached::LOOKS};
+use super::{AccessControl, attached_policies::LOOKS};
 
 /// Devices that connected to this node and are in some group.
 #[derive(Debug, Default)]

@@ -19,20 +19,20 @@ use super::{AccessControl, denied};
 
 /// A device whose certificate is not active, or not on record at all.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Newcomer<'a> {
+pub struct Newcomer<'a> {
     /// What it calls itself.
-    pub(crate) client: &'a ClientId,
+    pub client: &'a ClientId,
     /// Where it came in.
-    pub(crate) listener: &'a ListenerId,
+    pub listener: &'a ListenerId,
     /// Where it comes from.
-    pub(crate) address: IpAddr,
+    pub address: IpAddr,
     /// What it showed, leaf first.
-    pub(crate) chain: &'a [CertificateDer<'static>],
+    pub chain: &'a [CertificateDer<'static>],
 }
 
 /// What becomes of a newcomer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Received {
+pub enum Received {
     /// It is this device.
     Device(DeviceId),
     /// It is to come again, for this reason.
@@ -42,7 +42,7 @@ pub(crate) enum Received {
 }
 
 /// Who receives newcomers.
-pub(crate) trait Reception: Send + Sync {
+pub trait Reception: Send + Sync {
     /// Whether a certificate is good only if it is on record. The chain, leaf first, was verified.
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool;
     /// The sites at which a device has to be for a verified chain to be good, or why it is good for none.
@@ -55,7 +55,7 @@ pub(crate) trait Reception: Send + Sync {
 
 impl AccessControl {
     /// Says who receives newcomers. Only the first call counts.
-    pub(crate) fn receive_by(&self, reception: std::sync::Arc<dyn Reception>) {
+    pub fn receive_by(&self, reception: std::sync::Arc<dyn Reception>) {
         if self.reception.set(reception).is_err() {
             tracing::warn!("a just-in-time provisioner is already attached");
         }

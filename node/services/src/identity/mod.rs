@@ -14,24 +14,25 @@
 //! Who owns a name that several clients want is decided with the session's record: `umbel_core::device::Proof`. Devices that call
 //! our API over HTTPS are identified here, too; people and programs by [`crate::people`].
 
-mod attached;
+mod attached_policies;
 mod authenticator;
+mod ca_scope;
 mod callers;
-mod certificates;
 mod claim;
 mod first_use;
 mod groups;
-mod newcomers;
+mod jit;
 mod outcome;
+mod policy_cache;
 mod profiles;
 mod registry;
 mod revoked;
-mod rulebook;
-mod sites;
-mod stored;
+mod settings;
+mod stored_sessions;
 #[cfg(test)]
 mod tests;
-mod uses;
+mod trust_store;
+mod usage;
 
 use std::{
     collections::BTreeMap,
@@ -44,45 +45,36 @@ use umbel_cluster::meta::Freshness;
 use umbel_core::{
     catalog::Catalog,
     certificate::Certificate,
-    device::{Kind, Proof, Proofs},
+    device::{Admission, Kind, Proof, Proofs},
     ids::{ClientId, DeviceId},
     policy::{Context, Policy},
 };
-use umbel_mqtt::{
-    authenticate::{AuthError, Credentials, Denied, Identity},
-    peer::ListenerId,
-};
+use umbel_mqtt::authenticate::{AuthError, Credentials, Denied, Identity};
 use umbel_pki::Bearer;
 
-pub(crate) use attached::Attachment;
-pub use certificates::{Authorities, Invalid, Valid};
-pub(crate) use claim::Claimant;
-pub(crate) use newcomers::{Newcomer, Received, Reception};
-pub use registry::Registry;
-pub use revoked::RevocationList;
-
-use self::{attached::Attached, groups::Members, rulebook::Rulebook, uses::Uses};
-use crate::{
-    config::{self, Admission, Config},
-    people::{PasswordChecks, PasswordError},
+use self::{
+    attached_policies::Attached, first_use::FirstUses, groups::Members, policy_cache::Rulebook,
+    profiles::Applied, registry::Registry, trust_store::Valid, usage::Uses,
 };
+pub use self::{
+    attached_policies::Attachment,
+    claim::Claimant,
+    jit::{Newcomer, Received, Reception},
+    revoked::RevocationList,
+    settings::{AuthMethod, IdentitySettings, ListenerAuth, StaticUser, UserPolicy},
+    trust_store::{Authorities, Invalid},
+};
+use crate::users::{PasswordChecks, PasswordError};
 
 /// Policy variable that holds the common name of the client's certificate.
 const COMMON_NAME: &str = "iot:Certificate.Subject.CommonName";
 
-/// How a listener tells who connects.
-struct Rule {
-    identity: config::Identity,
-    /// Common names of certificates that many devices share.
-    shared: Vec<String>,
-}
-
 /// See the module.
 pub struct AccessControl {
-    rules: BTreeMap<String, Rule>,
+    rules: BTreeMap<String, ListenerAuth>,
     authorities: Authorities,
     policies: Rulebook,
-    profiles: profiles::Applied,
+    profiles: Applied,
     checks: Arc<PasswordChecks>,
     open: Policy,
     /// Who knows devices and certificates; asked only if it matters.
@@ -95,7 +87,7 @@ pub struct AccessControl {
     reception: OnceLock<Arc<dyn Reception>>,
     /// Which certificates let somebody in.
     uses: Uses,
-    first_uses: first_use::FirstUses,
+    first_uses: FirstUses,
     /// Which policies they have.
     attached: Attached,
     members: Members,
@@ -105,17 +97,17 @@ pub struct AccessControl {
 
 impl AccessControl {
     /// From the configuration. Nobody's certificate is trusted before there are [`Self::authorities`].
-    pub fn new(config: &Config, clock: Arc<dyn Clock>, checks: Arc<PasswordChecks>) -> Self {
-        let rule = |listener: &config::Listener| {
-            let shared = listener.certificates.clone();
-            let identity = listener.identity;
-            (listener.name.clone(), Rule { identity, shared })
-        };
+    pub fn new(
+        settings: IdentitySettings,
+        clock: Arc<dyn Clock>,
+        checks: Arc<PasswordChecks>,
+    ) -> Self {
+        let policies = Rulebook::new(&settings);
         Self {
-            rules: config.listeners.iter().map(rule).collect(),
+            rules: settings.listeners,
             authorities: Authorities::default(),
-            policies: Rulebook::new(config),
-            profiles: profiles::Applied::default(),
+            policies,
+            profiles: Applied::default(),
             checks,
             open: Policy::open(),
             registry: OnceLock::new(),
@@ -123,10 +115,10 @@ impl AccessControl {
             freshness: OnceLock::new(),
             reception: OnceLock::new(),
             uses: Uses::default(),
-            first_uses: first_use::FirstUses::default(),
+            first_uses: FirstUses::default(),
             attached: Attached::default(),
             members: Members::default(),
-            admission: config.devices.admission,
+            admission: settings.admission,
             clock,
         }
     }
@@ -174,11 +166,11 @@ impl AccessControl {
             return Err(denied(client, Kind::App, "anonymous", why));
         }
         match rule.identity {
-            config::Identity::Certificate => self.by_certificate(client, shown).await,
-            config::Identity::SharedCertificate => self.by_fleet(client, shown, &rule.shared).await,
-            config::Identity::ClientId => self.by_claim(client),
-            config::Identity::Password => self.by_password(client, shown).await,
-            config::Identity::Anonymous => Ok(self.by_nothing(client)),
+            AuthMethod::Certificate => self.by_certificate(client, shown).await,
+            AuthMethod::SharedCertificate => self.by_fleet(client, shown, &rule.shared).await,
+            AuthMethod::ClientId => self.by_claim(client),
+            AuthMethod::Password => self.by_password(client, shown).await,
+            AuthMethod::Anonymous => Ok(self.by_nothing(client)),
         }
     }
 
@@ -394,28 +386,23 @@ fn denied(client: ClientId, kind: Kind, principal: &str, why: &str) -> AuthError
     }))
 }
 
-const fn is_unproven(identity: config::Identity) -> bool {
+const fn is_unproven(identity: AuthMethod) -> bool {
     matches!(proof(identity), Proof::Claim)
 }
 
 /// What a listener has its clients prove about their names.
-const fn proof(identity: config::Identity) -> Proof {
+const fn proof(identity: AuthMethod) -> Proof {
     match identity {
-        config::Identity::Certificate => Proof::Own,
-        config::Identity::SharedCertificate => Proof::Fleet,
-        config::Identity::Password => Proof::Account,
-        config::Identity::ClientId | config::Identity::Anonymous => Proof::Claim,
+        AuthMethod::Certificate => Proof::Own,
+        AuthMethod::SharedCertificate => Proof::Fleet,
+        AuthMethod::Password => Proof::Account,
+        AuthMethod::ClientId | AuthMethod::Anonymous => Proof::Claim,
     }
 }
 
 /// The same for all listeners, for those who decide whose a name is.
-pub fn proofs(config: &Config) -> Proofs {
-    let listeners = config.listeners.iter();
-    let proofs = listeners.map(|listener| (listener.name.clone(), proof(listener.identity)));
+pub fn proofs(settings: &IdentitySettings) -> Proofs {
+    let listeners = settings.listeners.iter();
+    let proofs = listeners.map(|(name, listener)| (name.clone(), proof(listener.identity)));
     Arc::new(proofs.collect())
-}
-
-/// The name under which a listener is known to the edges.
-pub fn listener_id(listener: &config::Listener) -> ListenerId {
-    ListenerId::new(&listener.name)
 }

@@ -3,8 +3,7 @@
 use umbel_core::{device::Kind, ids::DeviceId};
 use umbel_mqtt::authenticate::{Credentials, Denied, Identity};
 
-use super::{AccessControl, Invalid, first_use::FirstUses};
-use crate::config;
+use super::{AccessControl, first_use::FirstUses, settings::AuthMethod, trust_store::Invalid};
 
 impl AccessControl {
     /// The certificates that have to be recorded.
@@ -15,7 +14,7 @@ impl AccessControl {
     /// Queues the certificate of an accepted device. A shared certificate belongs to no device and is left out.
     pub(super) fn note_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
         let rule = self.rules.get(shown.listener.as_str());
-        let is_own = rule.is_some_and(|rule| rule.identity == config::Identity::Certificate)
+        let is_own = rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
             && identity.kind == Kind::Device
             && !identity.profile.as_ref().is_some_and(|by| by.is_shared);
         if let Some(device) = identity.device.as_ref().filter(|_| is_own) {

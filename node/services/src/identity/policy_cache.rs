@@ -12,7 +12,7 @@ use umbel_core::{
     shared_map::SharedMap,
 };
 
-use crate::config::{Config, UserPolicy};
+use super::settings::{IdentitySettings, UserPolicy};
 
 /// The policy of the catalog that holds for all apps that have none of their own.
 const APP: &str = "app";
@@ -56,14 +56,14 @@ struct Catalogued {
 }
 
 impl Rulebook {
-    pub(super) fn new(config: &Config) -> Self {
-        let users = config.users.iter().map(|user| {
+    pub(super) fn new(settings: &IdentitySettings) -> Self {
+        let users = settings.users.iter().map(|user| {
             let hash = Arc::from(user.password_hash.as_str());
             (user.name.clone(), (hash, user.policy.clone()))
         });
         Self {
-            device: config.policies.device.clone(),
-            app: config.policies.app.clone(),
+            device: settings.device_policy.clone(),
+            app: settings.app_policy.clone(),
             users: users.collect(),
             catalogued: RwLock::default(),
             replaced: Mutex::default(),

@@ -19,7 +19,7 @@ use umbel_core::{
 use umbel_mqtt::authenticate::{AuthError, ByProfile, Credentials, Identity, Standing};
 use umbel_pki::Bearer;
 
-use super::{AccessControl, Valid, denied, device_context, is_made_up};
+use super::{AccessControl, denied, device_context, is_made_up, trust_store::Valid};
 
 /// Different policies that are at hand together with that of a profile; others are put together for each connect.
 const UNIONS_MAX: usize = 64;

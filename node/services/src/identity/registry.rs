@@ -109,7 +109,7 @@ impl Registry for Weak<FleetRouter> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
             let view = router.device(device).await?;
-            Ok(view.is_some_and(|view| umbel_core::device::Admission::Listed.admits(&view.record)))
+            Ok(view.is_some_and(|view| Admission::Listed.admits(&view.record)))
         })
     }
 

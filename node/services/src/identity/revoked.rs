@@ -38,7 +38,7 @@ impl CatalogLease for AccessControl {
 
 impl AccessControl {
     /// Authorizes only while the catalog and the revocation list are current. Only the first call counts.
-    pub(crate) fn require(&self, freshness: &std::sync::Arc<Freshness>) {
+    pub fn require(&self, freshness: &std::sync::Arc<Freshness>) {
         self.freshness
             .get_or_init(|| std::sync::Arc::clone(freshness));
     }
@@ -52,7 +52,7 @@ impl AccessControl {
     }
 
     /// The users whose password was replaced since the last call. Their MQTT connections must end.
-    pub(crate) fn take_replaced_passwords(&self) -> std::collections::BTreeSet<String> {
+    pub fn take_replaced_passwords(&self) -> std::collections::BTreeSet<String> {
         self.policies.take_replaced()
     }
 
@@ -64,7 +64,7 @@ impl AccessControl {
     }
 
     /// Whether a principal is a certificate that is revoked or inactive.
-    pub fn has_revoked(&self, principal: &str) -> bool {
+    pub(crate) fn has_revoked(&self, principal: &str) -> bool {
         let (Some(list), Ok(id)) = (self.revoked.get(), principal.parse()) else {
             return false;
         };

@@ -11,8 +11,7 @@ use umbel_core::{
 };
 use umbel_pki::Bearer;
 
-use super::{AccessControl, COMMON_NAME};
-use crate::config::Identity;
+use super::{AccessControl, COMMON_NAME, settings::AuthMethod};
 
 /// How often it is asked what a certificate has: after a start of the whole cluster its shard may have no owner yet.
 const ATTEMPTS: usize = 10;
@@ -30,26 +29,26 @@ impl AccessControl {
             return Box::pin(ready(None));
         };
         let mut context = Context::new(client.clone());
-        if rule.identity != Identity::Password {
+        if rule.identity != AuthMethod::Password {
             context.thing = client.as_device();
         }
         let common_name = match (rule.identity, rule.shared.as_slice()) {
-            (Identity::Certificate, _) => Some(client.as_str()),
-            (Identity::SharedCertificate, [only]) => Some(only.as_str()),
-            (Identity::SharedCertificate, _) => return Box::pin(ready(None)),
-            (Identity::Password | Identity::ClientId | Identity::Anonymous, _) => None,
+            (AuthMethod::Certificate, _) => Some(client.as_str()),
+            (AuthMethod::SharedCertificate, [only]) => Some(only.as_str()),
+            (AuthMethod::SharedCertificate, _) => return Box::pin(ready(None)),
+            (AuthMethod::Password | AuthMethod::ClientId | AuthMethod::Anonymous, _) => None,
         };
         let variable = common_name.map(|name| (COMMON_NAME.to_owned(), name.to_owned()));
         context.variables.extend(variable);
         let policy = match rule.identity {
-            Identity::Password => {
+            AuthMethod::Password => {
                 let account = self.policies.account(&session.principal);
                 let policy = account.and_then(|account| account.policy);
                 policy.unwrap_or_else(Policy::deny_all)
             },
-            Identity::Anonymous => self.open.clone(),
-            Identity::ClientId => self.policies.device(),
-            Identity::Certificate | Identity::SharedCertificate => {
+            AuthMethod::Anonymous => self.open.clone(),
+            AuthMethod::ClientId => self.policies.device(),
+            AuthMethod::Certificate | AuthMethod::SharedCertificate => {
                 let bearer = Bearer {
                     common_name: common_name.unwrap_or_default().to_owned(),
                     certificate_id: session.principal.clone(),

@@ -1,7 +1,6 @@
 //! Every door and what is shown at it, with certificates of a real authority and a clock that is told the time.
 
 use std::{
-    fs,
     net::IpAddr,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -9,54 +8,43 @@ use std::{
 
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
-use umbel_actors::Refused;
+use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::{
     catalog::{self, Change, Conditions, Decision, Name, Revise, Verb, decide},
     certificate::{Certificate, CertificateId, Order, Revocations, Status},
     time::{Tick, Timestamp},
 };
-use umbel_http::Identify;
+use umbel_mqtt::{
+    authenticate::{Authenticator, Known, Standing},
+    peer::ListenerId,
+};
 use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
 
-use umbel_actors::ports::BoxFuture;
-use umbel_mqtt::authenticate::{Authenticator, Known, Standing};
-
-use super::*;
+use super::{
+    settings::{AuthMethod, IdentitySettings, ListenerAuth},
+    *,
+};
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-const DOORS: &str = r#"
-[devices]
-admission = "ADMISSION"
-[tls]
-ca = "@/ca.pem"
-certificate = "@/server.pem"
-key = "@/server.key"
-[[listener]]
-name = "own"
-kind = "tls"
-bind = "127.0.0.1:0"
-identity = "certificate"
-[[listener]]
-name = "fleet"
-kind = "tls"
-bind = "127.0.0.1:0"
-identity = "shared-certificate"
-certificates = ["cameras"]
-[[listener]]
-name = "claimed"
-kind = "tcp"
-bind = "127.0.0.1:0"
-identity = "client-id"
-proxy_protocol = true
-[[listener]]
-name = "anybody"
-kind = "tcp"
-bind = "127.0.0.1:0"
-identity = "anonymous"
-proxy_protocol = true
-"#;
+fn settings(admission: Admission) -> IdentitySettings {
+    let listeners = [
+        ("own", AuthMethod::Certificate, None),
+        ("fleet", AuthMethod::SharedCertificate, Some("cameras")),
+        ("claimed", AuthMethod::ClientId, None),
+        ("anybody", AuthMethod::Anonymous, None),
+    ];
+    let listeners = listeners.map(|(name, identity, shared)| {
+        let shared = Vec::from_iter(shared.map(str::to_owned));
+        (name.to_owned(), ListenerAuth { identity, shared })
+    });
+    IdentitySettings {
+        listeners: listeners.into(),
+        admission,
+        ..IdentitySettings::default()
+    }
+}
 
 struct Told(AtomicU64);
 
@@ -100,21 +88,13 @@ struct House {
 type Chain = Vec<CertificateDer<'static>>;
 
 impl House {
-    fn new(admission: &str) -> Self {
+    fn new(admission: Admission) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(folder.path(), "test", NOW).unwrap();
-        let server = authority.issue_server(&["localhost".to_owned()], NOW);
-        server.unwrap().write(folder.path(), "server").unwrap();
-        let path = folder.path().join("umbel.toml");
-        let text = DOORS.replace("ADMISSION", admission);
-        let text = text.replace('@', &folder.path().display().to_string());
-        fs::write(&path, text).unwrap();
-        let config = config::load(Some(&path), std::iter::empty())
-            .unwrap()
-            .config;
+
         let clock = Arc::new(Told(AtomicU64::new(NOW.millis())));
         let access = AccessControl::new(
-            &config,
+            settings(admission),
             Arc::clone(&clock) as Arc<dyn Clock>,
             Arc::new(PasswordChecks::new().unwrap()),
         );
@@ -180,7 +160,7 @@ impl House {
     }
 
     async fn calls(&self, chain: &Chain) -> bool {
-        let caller = Identify::identify(&self.access, chain).await;
+        let caller = self.access.identify(chain).await;
         caller.unwrap().is_some()
     }
 }
@@ -196,7 +176,7 @@ fn refusal(judged: Result<Identity, AuthError>) -> String {
 
 #[tokio::test]
 async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_door() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
     let end = NOW + Duration::from_hours(24 * 3650);
     for (now, is_good) in [
@@ -226,7 +206,7 @@ async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_d
 
 #[tokio::test]
 async fn an_authority_that_is_not_trusted_any_more_lets_nobody_in() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let lamp = house.issue("lamp", NOW);
     assert!(house.calls(&lamp).await && house.stays(&lamp));
     let folder = tempfile::tempdir().unwrap();
@@ -242,7 +222,7 @@ async fn an_authority_that_is_not_trusted_any_more_lets_nobody_in() {
 
 #[tokio::test]
 async fn a_certificate_from_a_clock_that_is_a_little_ahead_is_good() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     // Certificates begin an hour before they are issued.
     let begins_after = |span| house.issue("lamp", NOW + Duration::from_hours(1) + span);
     let soon = begins_after(CLOCK_SKEW);
@@ -256,7 +236,7 @@ async fn a_certificate_from_a_clock_that_is_a_little_ahead_is_good() {
 
 #[tokio::test]
 async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let lamp = house.issue("lamp", NOW);
     let made_up = "genba1c437abce5de2f55ddf4c64db55683";
     for client in ["lamp", "", made_up] {
@@ -274,7 +254,7 @@ async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
 
 #[tokio::test]
 async fn the_data_plane_serves_no_device_that_is_not_listed() {
-    let house = House::new("listed");
+    let house = House::new(Admission::Listed);
     house.access.attach(Arc::new(Listed("lamp")));
     assert!(house.calls(&house.issue("lamp", NOW)).await);
     assert!(!house.calls(&house.issue("kettle", NOW)).await);
@@ -282,7 +262,7 @@ async fn the_data_plane_serves_no_device_that_is_not_listed() {
 
 #[tokio::test]
 async fn who_proves_nothing_comes_from_this_machine_also_behind_a_balancer() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     for listener in ["claimed", "anybody"] {
         for (address, is_here) in [
             ("127.0.0.1", true),
@@ -313,7 +293,7 @@ impl RevocationList for Shelf {
 
 #[tokio::test]
 async fn what_is_revoked_lets_nobody_in_at_any_door_though_it_is_valid() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let list = Arc::new(Shelf::default());
     house
         .access
@@ -340,7 +320,7 @@ async fn what_is_revoked_lets_nobody_in_at_any_door_though_it_is_valid() {
 
 #[tokio::test]
 async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let list = Arc::new(Shelf::default());
     house
         .access
@@ -366,7 +346,7 @@ async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets
 
 #[tokio::test]
 async fn a_certificate_that_names_no_device_is_whose_somebody_said() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let name = "lamp.example.com".to_owned();
     let nameless = house.authority.issue_server(&[name], NOW).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(nameless.certificate.as_bytes()).unwrap()];
@@ -437,7 +417,7 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
 
 #[tokio::test]
 async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_door() {
-    let house = House::new("open");
+    let house = House::new(Admission::Open);
     let rows = Arc::new(Rows {
         policies: ["a", "b", "gone"]
             .map(|name| Name::parse(name).unwrap())

@@ -80,7 +80,7 @@ impl Authorities {
     }
 
     /// The authorities that sign devices.
-    pub fn of_devices(&self) -> Vec<CertificateDer<'static>> {
+    pub(crate) fn of_devices(&self) -> Vec<CertificateDer<'static>> {
         self.0.read().certificates.clone()
     }
 

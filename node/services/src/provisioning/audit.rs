@@ -18,18 +18,18 @@ use umbel_core::{
     catalog::Name,
     ids::DeviceId,
 };
-use umbel_http::{
-    enrolment::{Declined, Door, REQUESTS},
-    port::Backend,
-};
 use umbel_mqtt::broker::Asker;
 
-use super::refusal::Refusal;
+use super::{enrolment::Declined, error::Refusal};
+use crate::{
+    Services,
+    certificates::{Door, REQUESTS},
+};
 
 /// When refusals of one certificate are summed up, a little after their minute.
 const SUM_AFTER: Duration = Duration::from_secs(61);
 
-pub(crate) fn describe() {
+pub(super) fn describe() {
     describe_counter!(
         REQUESTS,
         "Provisioning requests across all methods, by outcome (accepted, waiting, or the error code)"
@@ -38,7 +38,7 @@ pub(crate) fn describe() {
 }
 
 pub(super) struct Journal {
-    backend: Weak<dyn Backend>,
+    services: Weak<Services>,
     /// With `count` it names entries: no other run of a node has this number.
     origin: u64,
     count: AtomicU64,
@@ -46,9 +46,9 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(backend: &Arc<dyn Backend>) -> Self {
+    pub(super) fn new(services: &Arc<Services>) -> Self {
         Self {
-            backend: Arc::downgrade(backend),
+            services: Arc::downgrade(services),
             origin: rand::random(),
             count: AtomicU64::new(0),
             refusals: Arc::default(),
@@ -173,16 +173,16 @@ impl Journal {
     }
 
     fn sum_up_later(&self) {
-        let (refusals, backend) = (Arc::clone(&self.refusals), Weak::clone(&self.backend));
+        let (refusals, services) = (Arc::clone(&self.refusals), Weak::clone(&self.services));
         // Ends by itself, and there are no more of them than refusals that are told apart.
         drop(tokio::spawn(async move {
             sleep(SUM_AFTER).await;
-            let Some(backend) = backend.upgrade() else {
+            let Some(services) = services.upgrade() else {
                 return;
             };
-            let now = Some(backend.now());
+            let now = Some(services.clock.wall());
             let sums = refusals.lock().take(now);
-            note(backend.as_ref(), sums).await;
+            note(services.as_ref(), sums).await;
         }));
     }
 
@@ -196,7 +196,7 @@ impl Journal {
     }
 
     fn anonymous(&self, status: u16) -> Option<Entry> {
-        let at = self.backend.upgrade()?.now();
+        let at = self.services.upgrade()?.clock.wall();
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let origin = self.origin;
         let stamp = Stamp { at, origin, number };
@@ -219,20 +219,20 @@ impl Journal {
 
     /// No device waits for this.
     fn write(&self, entries: Vec<Entry>) {
-        if let Some(backend) = self.backend.upgrade() {
+        if let Some(services) = self.services.upgrade() {
             drop(tokio::spawn(async move {
-                note(backend.as_ref(), entries).await;
+                note(services.as_ref(), entries).await;
             }));
         }
     }
 }
 
-async fn note(backend: &dyn Backend, entries: Vec<Entry>) {
-    if entries.is_empty() || !backend.has_audit_log() {
+async fn note(services: &Services, entries: Vec<Entry>) {
+    if entries.is_empty() || !services.fleet.has_audit_log() {
         return;
     }
     let entries = entries.into_iter().map(Entry::bounded).collect();
-    if let Err(error) = backend.note(entries).await {
+    if let Err(error) = services.fleet.note(entries).await {
         tracing::warn!(%error, "cannot write the audit log: provisioning results are recorded only in this log");
     }
 }

@@ -17,14 +17,13 @@ use umbel_core::{
     provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX},
     topic::aws::{ProvisioningTopic, Step},
 };
-use umbel_http::enrolment::Door;
 use umbel_mqtt::broker::{Asker, Provisioned, Provisioning};
 use umbel_pki::SigningRequest;
 
-use super::{Counter, Office, Renewal, hook::Candidate, refusal::Refusal, token};
-use crate::identity::Claimant;
+use super::{Counter, ProvisioningService, Renewal, error::Refusal, hook::Candidate, token};
+use crate::{certificates::Door, identity::Claimant};
 
-impl Office {
+impl ProvisioningService {
     async fn answer(
         &self,
         asker: &Asker,
@@ -53,7 +52,7 @@ impl Office {
         topic: &ProvisioningTopic,
         payload: &Bytes,
     ) -> Result<Value, Refusal> {
-        if !self.desk.access.takes_own_certificates(&asker.listener) {
+        if !self.issuer.access.takes_own_certificates(&asker.listener) {
             let why = "only a bootstrap certificate can provision a device here: add its CA with \
                        `umbel ca import NAME --bootstrap`";
             return Err(Refusal::new(403, "AccessDenied", why));
@@ -78,9 +77,9 @@ impl Office {
 
     /// A certificate that is worth nothing yet, and a token for it.
     async fn certificate(&self, request: Option<&SigningRequest>) -> Result<Value, Refusal> {
-        let (id, issued) = self.desk.unnamed(request).await?;
-        let sealer = self.desk.signers.sealer();
-        let token = sealer.and_then(|sealer| token::make(&sealer, id, self.desk.signers.now()));
+        let (id, issued) = self.issuer.unnamed(request).await?;
+        let sealer = self.issuer.signers.sealer();
+        let token = sealer.and_then(|sealer| token::make(&sealer, id, self.issuer.signers.now()));
         let token = token.ok_or_else(|| {
             Refusal::new(
                 500,
@@ -121,7 +120,7 @@ impl Office {
                 certificate: known.id,
                 pem: &known.pem,
             };
-            parameters = self.desk.hooks.ask(hook, &candidate, parameters).await?;
+            parameters = self.issuer.hooks.ask(hook, &candidate, parameters).await?;
         }
         let claimed = template.claimed(&known.id.to_string(), parameters);
         let described = claimed.map_err(|why| invalid(why.to_string()))?;
@@ -148,7 +147,7 @@ impl Office {
         let (Some(device), Ok(id)) = (asker.client.as_device(), asker.principal.parse()) else {
             return Ok(None);
         };
-        let replaces = self.desk.renewed(id, &device).await?;
+        let replaces = self.issuer.renewed(id, &device).await?;
         Ok(Some(Renewal { device, replaces }))
     }
 
@@ -159,15 +158,15 @@ impl Office {
             .and_then(Value::as_str);
         let token =
             token.ok_or_else(|| Refusal::bad_token("`certificateOwnershipToken` is missing"))?;
-        let now = self.desk.signers.now();
-        let sealer = self.desk.signers.sealer();
+        let now = self.issuer.signers.now();
+        let sealer = self.issuer.signers.sealer();
         let id = sealer.and_then(|sealer| token::open(&sealer, token, now));
         let id = id.ok_or_else(|| {
             Refusal::bad_token(
                 "the ownership token was not issued by this cluster, or is older than an hour",
             )
         })?;
-        let known = self.desk.router.certificate(&id).await?;
+        let known = self.issuer.router.certificate(&id).await?;
         let known = known.ok_or_else(|| forgotten(id))?;
         match (known.status, &known.device) {
             (Status::PendingActivation, _) | (Status::Active, Some(_)) => Ok(known),
@@ -187,7 +186,7 @@ impl Office {
             ),
         };
         let most = named.map(|template| template.per_minute).or_else(|| {
-            self.desk.signers.read(|catalog| {
+            self.issuer.signers.read(|catalog| {
                 let all = catalog.list(Kind::Template, None);
                 let all = all.filter_map(|(_, template)| Template::of(template));
                 let enabled = all.filter(Template::is_for_claims);

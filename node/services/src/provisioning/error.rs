@@ -2,10 +2,9 @@
 
 use serde_json::{Value, json};
 use umbel_actors::Refused;
-use umbel_http::{
-    catalog,
-    enrolment::{Declined, Unsigned},
-};
+
+use super::enrolment::Declined;
+use crate::{catalog, certificates::Unsigned};
 
 /// A refusal. The text has the cause, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -18,17 +18,13 @@ use umbel_core::{
     profile,
     time::Timestamp,
 };
-use umbel_http::{
-    enrolment::{Declined, Door, Enrolment as _, Unsigned},
-    f2_certificates::{Credentials, Issuer},
-    port::Backend,
-};
 use umbel_pki::{Period, pem};
 
-use super::journal::Journal;
+use super::{audit::Journal, enrolment::Declined};
 use crate::{
-    authorities::{Desk, Sealer, SignError, Wish},
-    certificates,
+    Services,
+    catalog::Sealer,
+    certificates::{self, CertificateIssuer, Door, SignError, Unsigned, Wish},
 };
 
 /// Requests for one address take turns, so that one key is made for them. So do the few that share a lock by chance.
@@ -38,19 +34,31 @@ const ATTEMPTS_MAX: usize = 3;
 const AUTHORITY_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
+/// What a controller needs to connect, in PEM. There is no `Debug`, because of the key.
+pub struct Credentials {
+    /// Its certificate.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
+    /// Whom it is to trust.
+    pub authorities: String,
+    /// When the certificate ends.
+    pub expires_at: Timestamp,
+}
+
 /// See the module.
-pub(crate) struct F2Issuer {
-    desk: Arc<Desk>,
+pub struct F2Issuer {
+    issuer: Arc<CertificateIssuer>,
     journal: Journal,
     valid_for: Duration,
     locks: Vec<Mutex<()>>,
 }
 
 impl F2Issuer {
-    pub(crate) fn new(desk: &Arc<Desk>, backend: &Arc<dyn Backend>, valid_for: Duration) -> Self {
+    pub fn new(services: &Arc<Services>, valid_for: Duration) -> Self {
         Self {
-            desk: Arc::clone(desk),
-            journal: Journal::new(backend),
+            issuer: Arc::clone(&services.issuer),
+            journal: Journal::new(services),
             valid_for,
             locks: (0..LOCKS).map(|_| Mutex::default()).collect(),
         }
@@ -64,10 +72,10 @@ impl F2Issuer {
                 "a node of the cluster runs release 0.1: update it first",
             )
         };
-        let store = self.desk.router.controllers().ok_or_else(too_old)?;
+        let store = self.issuer.router.controllers().ok_or_else(too_old)?;
         let site = self.admit(&store, mac).await?;
         let sealer = self
-            .desk
+            .issuer
             .signers
             .made_sealer()
             .await
@@ -97,15 +105,15 @@ impl F2Issuer {
     /// Refuses a device that is not to come in; tells the site of another.
     async fn admit(&self, store: &ControllerStore, mac: Mac) -> Result<Option<String>, Declined> {
         let device = mac.device();
-        if self.desk.access.has_revoked_device(&device) {
+        if self.issuer.access.has_revoked_device(&device) {
             return Err(declined(
                 403,
                 "all certificates of this controller are revoked, until an operator readmits it",
             ));
         }
-        let known = self.desk.router.device(&device).await.map_err(busy)?;
+        let known = self.issuer.router.device(&device).await.map_err(busy)?;
         let is_listed = known.as_ref().is_some_and(|known| known.record.listed);
-        if self.desk.admission() == Admission::Listed && !is_listed {
+        if self.issuer.admission() == Admission::Listed && !is_listed {
             return Err(declined(
                 403,
                 "only registered devices are admitted: import the metadata of this controller first",
@@ -154,16 +162,16 @@ impl F2Issuer {
             .map_err(|why| declined(500, why))?
             .not_after;
         let expires_at = Timestamp::from_millis(u64::try_from(end).unwrap_or_default() * 1000);
-        let mut trusted = self.desk.authorities();
+        let mut trusted = self.issuer.authorities();
         let is_known = trusted.contains(&issuer)
             || self
-                .desk
+                .issuer
                 .signers
                 .authorities()
                 .iter()
                 .any(|one| one.certificate == issuer);
         let key = sealer.open(&place(mac), &stored.sealed_key);
-        let Some(key) = key.filter(|_| is_known && self.desk.signers.now() < expires_at) else {
+        let Some(key) = key.filter(|_| is_known && self.issuer.signers.now() < expires_at) else {
             return Ok(None);
         };
         match self.status(mac, row).await? {
@@ -187,12 +195,12 @@ impl F2Issuer {
 
     /// Puts a certificate on record before anybody gets it, so that it can be found and revoked.
     async fn status(&self, mac: Mac, row: Certificate) -> Result<Status, Declined> {
-        let (router, id) = (&self.desk.router, row.id);
+        let (router, id) = (&self.issuer.router, row.id);
         if let Some(known) = router.certificate(&id).await.map_err(busy)? {
             return Ok(known.status);
         }
         // Its row was deleted, and that it is refused was not.
-        if self.desk.access.has_revoked(&id.to_string()) {
+        if self.issuer.access.has_revoked(&id.to_string()) {
             return Ok(Status::Revoked);
         }
         let row = Certificate {
@@ -217,18 +225,18 @@ impl F2Issuer {
         sealer: &Sealer,
     ) -> Result<bool, Declined> {
         let key = self
-            .desk
+            .issuer
             .keys
             .make(KeyKind::Rsa2048)
             .await
             .map_err(unsigned)?;
         // A new cluster takes its first authority into the catalog a moment after its ports open.
         let until = Instant::now() + AUTHORITY_WITHIN;
-        while self.desk.signers.authorities().is_empty() && Instant::now() < until {
+        while self.issuer.signers.authorities().is_empty() && Instant::now() < until {
             sleep(LOOK_EVERY).await;
         }
         let signed = key.request().map_err(SignError::from).and_then(|request| {
-            self.desk.signers.sign(&Wish {
+            self.issuer.signers.sign(&Wish {
                 device: Some(&mac.device()),
                 request: Some(&request),
                 authority: None,
@@ -249,10 +257,9 @@ impl F2Issuer {
             .await
             .map_err(busy)
     }
-}
 
-impl Issuer for F2Issuer {
-    fn issue(
+    /// What an address has, or else something new.
+    pub fn issue(
         &self,
         mac: Mac,
         from: Option<IpAddr>,
@@ -266,7 +273,8 @@ impl Issuer for F2Issuer {
         })
     }
 
-    fn malformed(&self, why: &str, from: Option<IpAddr>) {
+    /// Notes a request that names no address.
+    pub fn malformed(&self, why: &str, from: Option<IpAddr>) {
         self.journal
             .of_controller(None, from, Err(&declined(400, why)));
     }

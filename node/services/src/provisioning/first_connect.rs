@@ -16,23 +16,21 @@ use umbel_core::{
     ids::DeviceId,
     provisioning,
 };
-use umbel_http::enrolment::{Door, Enrolment as _};
 use umbel_mqtt::broker::Asker;
 use umbel_pki::{certificate_id, template_parameters};
 
-use super::{Counter, Office, Renewal, refusal::Refusal};
+use super::{Counter, ProvisioningService, Renewal, error::Refusal};
 use crate::{
-    authorities::Registrar,
-    certificates::read,
+    certificates::{Door, Registrar, read},
     identity::{Newcomer, Received, Reception},
 };
 
 /// How often one device that waits is looked at in a minute.
 const AGAIN_PER_MINUTE: u64 = 10;
 
-impl Office {
+impl ProvisioningService {
     async fn receive(&self, newcomer: Newcomer<'_>) -> Received {
-        let registrar = self.desk.signers.registrar(newcomer.chain);
+        let registrar = self.issuer.signers.registrar(newcomer.chain);
         let (Some(registrar), Some(leaf)) = (registrar, newcomer.chain.first()) else {
             return Received::Later("its CA has just changed".to_owned());
         };
@@ -54,7 +52,11 @@ impl Office {
         asker: &Asker,
         leaf: &CertificateDer<'static>,
     ) -> Result<Received, Refusal> {
-        let found = self.desk.router.certificate(&certificate_id(leaf)).await?;
+        let found = self
+            .issuer
+            .router
+            .certificate(&certificate_id(leaf))
+            .await?;
         let is_new = found.is_none();
         let known = match found {
             Some(known) => known,
@@ -94,7 +96,7 @@ impl Office {
             );
             return Err(Refusal::new(403, "NotAuthorized", why));
         }
-        if !self.desk.router.has_certificates() {
+        if !self.issuer.router.has_certificates() {
             let why =
                 "a node of the cluster runs a release without certificate records: update it first";
             return Err(Refusal::new(500, "InternalError", why));
@@ -121,7 +123,7 @@ impl Office {
             device: read.device.filter(|_| rules.recipe.is_none()),
             ..read
         };
-        let (id, router) = (wanted.id, &self.desk.router);
+        let (id, router) = (wanted.id, &self.issuer.router);
         match router.put_certificate(wanted, Expect::Nothing).await {
             Ok(kept) => Ok(kept),
             // Its device comes through two nodes at once.
@@ -156,7 +158,7 @@ impl Office {
         let done = self
             .apply(&registrar.name, &described, known, renewal)
             .await;
-        let now = self.desk.router.certificate(&id).await?;
+        let now = self.issuer.router.certificate(&id).await?;
         if let Some(now) = now.filter(|now| now.status != Status::PendingActivation) {
             // Also if its device came through another node meanwhile, and was faster there.
             if done.is_ok() {
@@ -191,7 +193,7 @@ impl Office {
         next: &Certificate,
         device: &DeviceId,
     ) -> Result<Option<Renewal>, Refusal> {
-        let mut known = self.desk.router.certificates_of(device).await?;
+        let mut known = self.issuer.router.certificates_of(device).await?;
         known.retain(|one| one.issuer == next.issuer && one.status == Status::Active);
         let latest = known.into_iter().max_by_key(|one| one.not_before);
         Ok(latest.map(|latest| Renewal {
@@ -203,9 +205,9 @@ impl Office {
 
     /// Tells listeners of a certificate that waits for them; again when its device comes again, for those who come late.
     async fn tell(&self, registrar: &Registrar, known: &Certificate, address: IpAddr) {
-        let now = self.backend.shared_now();
+        let now = self.services.clock.shared();
         let event = registered(known, registrar.id, address, now);
-        if let Err(error) = self.backend.publish(event).await {
+        if let Err(error) = self.services.clients.publish(event).await {
             tracing::debug!(%error, certificate = %known.id, "cannot publish the registration event");
         }
     }
@@ -247,7 +249,7 @@ fn asker(newcomer: Newcomer<'_>, leaf: &CertificateDer<'_>) -> Asker {
 impl Reception for Counter {
     fn refuse_claim(&self, newcomer: Newcomer<'_>) -> Option<String> {
         let (office, leaf) = (self.0.upgrade()?, newcomer.chain.first()?);
-        let why = office.desk.judge_bootstrap(newcomer.chain).err()?;
+        let why = office.issuer.judge_bootstrap(newcomer.chain).err()?;
         let refusal = Refusal::new(403, "AccessDenied", why);
         office
             .journal
@@ -260,13 +262,13 @@ impl Reception for Counter {
         chain: &[CertificateDer<'_>],
     ) -> Result<Vec<umbel_core::catalog::Name>, String> {
         let office = self.0.upgrade().ok_or("this node is stopping")?;
-        office.desk.signers.sites_of(chain)
+        office.issuer.signers.sites_of(chain)
     }
 
     fn wants_record_of(&self, chain: &[CertificateDer<'_>]) -> bool {
         // Whoever stops lets nobody in for want of an answer.
         let office = self.0.upgrade();
-        office.is_none_or(|office| office.desk.signers.wants_record_of(chain))
+        office.is_none_or(|office| office.issuer.signers.wants_record_of(chain))
     }
 
     fn receive<'a>(&'a self, newcomer: Newcomer<'a>) -> BoxFuture<'a, Received> {

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use http_body_util::Full;
 use hyper::{Request, body::Bytes, header};
 use metrics::{counter, describe_counter};
+use rustls::RootCertStore;
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 use umbel_core::{
@@ -18,8 +19,8 @@ use umbel_core::{
 use umbel_mqtt::broker::Asker;
 use umbel_web::{Bounds, Web};
 
-use super::refusal::Refusal;
-use crate::{config, identity::Claimant};
+use super::error::Refusal;
+use crate::identity::Claimant;
 
 /// How often hooks were asked, by `outcome`: allowed, denied, invalid or failed.
 const CALLS: &str = "umbel_provisioning_hook_calls_total";
@@ -34,6 +35,13 @@ const BOUNDS: Bounds = Bounds {
 /// Nothing here has an account or a region, and whoever reads such a name splits it.
 const TEMPLATE: &str = "arn:aws:iot:local:000000000000:provisioningtemplate";
 
+/// See `[provisioning]`.
+#[derive(Clone, Debug, Default)]
+pub struct HookSettings {
+    pub hooks: BTreeMap<Name, String>,
+    pub roots: Option<RootCertStore>,
+}
+
 pub(super) fn describe() {
     describe_counter!(
         CALLS,
@@ -45,7 +53,7 @@ pub(super) fn describe() {
 }
 
 /// The hooks that the configuration names.
-pub(crate) struct Hooks {
+pub struct Hooks {
     places: BTreeMap<Name, String>,
     /// Only if there is somebody to ask.
     web: Option<Web>,
@@ -62,7 +70,7 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Hooks {
-    pub(crate) fn new(settings: &config::Provisioning) -> Self {
+    pub fn new(settings: &HookSettings) -> Self {
         let is_wanted = !settings.hooks.is_empty();
         Self {
             places: settings.hooks.clone(),
@@ -72,7 +80,7 @@ impl Hooks {
     }
 
     /// Whether there is one of this name.
-    pub(crate) fn has(&self, hook: &str) -> bool {
+    pub fn has(&self, hook: &str) -> bool {
         self.place(hook).is_some()
     }
 
@@ -177,7 +185,7 @@ mod tests {
     use super::*;
 
     fn hooks(url: &str) -> Hooks {
-        Hooks::new(&config::Provisioning {
+        Hooks::new(&HookSettings {
             hooks: BTreeMap::from([(Name::parse("erp").unwrap(), url.to_owned())]),
             roots: None,
         })

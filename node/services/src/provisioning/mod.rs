@@ -3,13 +3,15 @@
 //! Both put a certificate on record that is worth nothing yet, and end in [`Office::apply`]. What a template makes of a device is
 //! core's to say, and who gets a name is decided where the doors over HTTPS ask, too.
 
+mod audit;
 mod claim;
+pub mod enrolment;
+mod error;
 mod f2;
 mod first_connect;
 mod hook;
-mod journal;
-mod pace;
-mod refusal;
+mod rate_limit;
+mod renewal;
 mod token;
 
 use std::sync::{Arc, Weak};
@@ -21,26 +23,27 @@ use umbel_core::{
     ids::DeviceId,
     provisioning::{Described, Said},
 };
-use umbel_http::{
-    enrolment::{self, Waiting},
-    policies::of_template,
-    port::Backend,
+
+use self::{audit::Journal, error::Refusal, rate_limit::Pace};
+pub use self::{
+    f2::F2Issuer,
+    hook::{HookSettings, Hooks},
+};
+use crate::{
+    Services,
+    certificates::{CertificateIssuer, Waiting, policies::of_template},
 };
 
-pub(crate) use self::{f2::F2Issuer, hook::Hooks};
-use self::{journal::Journal, pace::Pace, refusal::Refusal};
-use crate::authorities::Desk;
-
 /// Says what the metrics of this module mean.
-pub(crate) fn describe() {
-    journal::describe();
+pub fn describe() {
+    audit::describe();
     hook::describe();
 }
 
 /// See the module. As long as the node has it, its broker and its listeners reach it by a [`Counter`].
-pub(crate) struct Office {
-    desk: Arc<Desk>,
-    backend: Arc<dyn Backend>,
+pub struct ProvisioningService {
+    issuer: Arc<CertificateIssuer>,
+    services: Arc<Services>,
     /// Requests that put a certificate on record, by certificate for bootstrap or by authority.
     certificates: Mutex<Pace>,
     /// Requests for a name, by the certificate that asks.
@@ -50,7 +53,7 @@ pub(crate) struct Office {
 
 /// Where devices ask. It keeps nothing alive that the node wants to stop.
 #[derive(Clone)]
-pub(crate) struct Counter(Weak<Office>);
+pub struct Counter(Weak<ProvisioningService>);
 
 /// A device that is known already, and gets its next certificate.
 struct Renewal {
@@ -59,14 +62,14 @@ struct Renewal {
     replaces: Option<Certificate>,
 }
 
-impl Office {
-    pub(crate) fn open(desk: Arc<Desk>, backend: &Arc<dyn Backend>) -> (Arc<Self>, Counter) {
+impl ProvisioningService {
+    pub fn open(services: &Arc<Services>) -> (Arc<Self>, Counter) {
         let office = Arc::new(Self {
-            desk,
-            backend: Arc::clone(backend),
+            issuer: Arc::clone(&services.issuer),
+            services: Arc::clone(services),
             certificates: Mutex::default(),
             registrations: Mutex::default(),
-            journal: Journal::new(backend),
+            journal: Journal::new(services),
         });
         let counter = Counter(Arc::downgrade(&office));
         (office, counter)
@@ -75,7 +78,7 @@ impl Office {
     /// The template of this name, if it is open to a door.
     fn template(&self, name: &Name, is_open: fn(&Template) -> bool) -> Result<Template, Refusal> {
         let found = self
-            .desk
+            .issuer
             .signers
             .read(|catalog| Template::of(catalog.get(Kind::Template, name)?));
         found.filter(is_open).ok_or_else(|| {
@@ -93,7 +96,7 @@ impl Office {
         renewal: Option<Renewal>,
     ) -> Result<(), Refusal> {
         let (thing, rights) = (&described.thing, described.policies.clone());
-        let mut policies = of_template(self.backend.as_ref(), rights, by.as_str()).await?;
+        let mut policies = of_template(&self.services, rights, by.as_str()).await?;
         let (renewing, old) = renewal
             .map(|renewal| (renewal.device, renewal.replaces))
             .unzip();
@@ -110,7 +113,7 @@ impl Office {
             policies,
         };
         let named = enrolment::claim(
-            &self.backend,
+            &self.services,
             renewing,
             thing.name.clone(),
             Said::from(thing),
@@ -121,6 +124,6 @@ impl Office {
 
     /// Counts a request; whether it is one of the first `most` of its minute.
     fn allows(&self, pace: &Mutex<Pace>, whose: &Arc<str>, most: u64) -> bool {
-        pace.lock().allows(whose, most, self.desk.signers.now())
+        pace.lock().allows(whose, most, self.issuer.signers.now())
     }
 }

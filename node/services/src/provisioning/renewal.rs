@@ -5,8 +5,8 @@ use umbel_actors::DeviceView;
 use umbel_core::{device::enrolled_with, ids::DeviceId};
 use umbel_pki::SigningRequest;
 
-use super::{Paper, Proof};
-use crate::{enrolment::Enrolment, problem::Problem};
+use super::enrolment::{Paper, Proof};
+use crate::{certificates::CertificateIssuer, error::ServiceError};
 
 /// What a device has already when it asks.
 #[derive(Default)]
@@ -35,11 +35,11 @@ pub(super) fn own_key(proof: &Proof, paper: &Paper) -> String {
 /// Looks what a device has. One that enrolled with a key of its own may ask with it until it hears the answer: whoever has the
 /// key is the device.
 pub(super) async fn before(
-    signers: &dyn Enrolment,
+    signers: &CertificateIssuer,
     proof: &Proof,
     (device, current): (&DeviceId, Option<&DeviceView>),
     paper: &Paper,
-) -> Result<Before, Problem> {
+) -> Result<Before, ServiceError> {
     if let Proof::Own(_, shown) = proof {
         return Ok(Before {
             certificate: shown.clone(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use umbel_core::{certificate::CertificateId, time::Timestamp};
 
-use crate::authorities::Sealer;
+use crate::catalog::Sealer;
 
 /// How long a device may take between its certificate and its name.
 const LIFE: Duration = Duration::from_hours(1);

@@ -22,7 +22,7 @@ use umbel_core::{
 use super::gates;
 
 /// Who the driver is in the history of a rollout. No user can have this name.
-pub(crate) const BY: &str = "$umbel";
+pub const BY: &str = "$umbel";
 /// Between two looks: the pause doubles while nothing happens.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(800);

@@ -18,11 +18,11 @@ use umbel_core::{
     time::Timestamp,
 };
 
-pub(crate) use self::driver::BY;
+pub use self::driver::BY;
 use self::driver::Driver;
 
 /// Has this node take its part in rollouts as long as the handle is there.
-pub(crate) fn start(
+pub fn start(
     catalog: &Arc<CatalogStore>,
     router: &FleetRouter,
     clock: Arc<dyn Clock>,
@@ -57,7 +57,7 @@ async fn follow(catalog: &CatalogStore, router: &FleetRouter, tell: watch::Sende
 }
 
 /// Whether devices can be asked for what the targets of a rollout name: only a node knows which fields of shadows are indexed.
-pub(crate) fn check(
+pub fn check(
     catalog: &CatalogStore,
     fields: &ShadowFields,
     change: &Change,

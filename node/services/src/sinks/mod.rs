@@ -1,5 +1,7 @@
 //! Sinks as all nodes have them together: each has a spool and dead letters of its own.
 
+mod runner;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
@@ -9,9 +11,18 @@ use umbel_core::{
     ids::NodeId,
     sink::{DeadLetter, Status},
 };
-use umbel_http::sinks::{Gathered, Sinks};
 
-use super::{Answer, Ask, Operations};
+pub use self::runner::{SinkRunner, SinkSettings, check};
+use crate::cluster::{Answer, Ask, ClusterService};
+
+/// What the nodes said together.
+#[derive(Debug)]
+pub struct Gathered<T> {
+    /// Of those that answered.
+    pub found: T,
+    /// Those that did not.
+    pub missing: Vec<NodeId>,
+}
 
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
 /// Dead letters are read from a disk.
@@ -19,7 +30,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(8);
 
 /// A question about the sinks of a node. New ones go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum SinkAsk {
+pub enum SinkAsk {
     Statuses,
     DeadLetters { sink: Name, limit: u32 },
     Retry(Name),
@@ -28,20 +39,14 @@ pub(crate) enum SinkAsk {
 
 /// Its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum SinkAnswer {
+pub enum SinkAnswer {
     Statuses(BTreeMap<Name, Status>),
     DeadLetters(Vec<DeadLetter>),
     Count(u64),
 }
 
-impl Operations {
-    /// How each sink is doing on all nodes that answer.
-    #[expect(dead_code, reason = "rules of alerts are about to use it")]
-    pub(crate) async fn sink_statuses(&self) -> BTreeMap<Name, Status> {
-        self.statuses().await.found
-    }
-
-    pub(super) async fn answer_for_sinks(&self, ask: SinkAsk) -> Result<SinkAnswer, String> {
+impl ClusterService {
+    pub(crate) async fn answer_for_sinks(&self, ask: SinkAsk) -> Result<SinkAnswer, String> {
         let sinks = &self.0.sinks;
         Ok(match ask {
             SinkAsk::Statuses => SinkAnswer::Statuses(sinks.statuses()),
@@ -53,6 +58,18 @@ impl Operations {
             SinkAsk::Delete(sink) => SinkAnswer::Count(sinks.delete_dead_letters(&sink).await?),
         })
     }
+}
+
+/// Reports on and controls the sinks of all nodes.
+#[derive(Clone)]
+pub struct SinkService {
+    pub(crate) cluster: ClusterService,
+}
+
+impl SinkService {
+    pub(crate) const fn new(cluster: ClusterService) -> Self {
+        Self { cluster }
+    }
 
     /// Asks every node, this one included, and adds the answers up.
     async fn gather<T: Default>(
@@ -61,19 +78,25 @@ impl Operations {
         within: Duration,
         add: impl Fn(&mut T, SinkAnswer),
     ) -> Gathered<T> {
-        let (mut found, me) = (T::default(), self.0.nodes.me());
+        let (mut found, me) = (T::default(), self.cluster.0.nodes.me());
         // Without a catalog there are no sinks, and an older node would not know the question.
-        if !self.has_catalog() {
+        if !self.cluster.has_catalog() {
             let missing = Vec::new();
             return Gathered { found, missing };
         }
         let of_others = Ask::Sinks(ask.clone());
-        let here = tokio::time::timeout(within, self.answer_for_sinks(ask));
-        let (mut answers, here) = tokio::join!(self.ask_all(&of_others, within), here);
+        let here = tokio::time::timeout(within, self.cluster.answer_for_sinks(ask));
+        let (mut answers, here) = tokio::join!(self.cluster.ask_all(&of_others, within), here);
         if let Ok(Ok(here)) = here {
             answers.insert(me, Answer::Sinks(here));
         }
-        let peers = self.0.nodes.peers().into_iter().map(|peer| peer.node);
+        let peers = self
+            .cluster
+            .0
+            .nodes
+            .peers()
+            .into_iter()
+            .map(|peer| peer.node);
         let mut missing: Vec<_> = peers.chain([me]).collect();
         missing.retain(|node| !answers.contains_key(node));
         for answer in answers.into_values() {
@@ -91,10 +114,9 @@ impl Operations {
             }
         }))
     }
-}
 
-impl Sinks for Operations {
-    fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
+    /// How each is doing.
+    pub fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
         let add = |all: &mut BTreeMap<Name, Status>, answer| {
             if let SinkAnswer::Statuses(some) = answer {
                 for (name, status) in some {
@@ -105,11 +127,22 @@ impl Sinks for Operations {
         Box::pin(self.gather(SinkAsk::Statuses, STATUS_WITHIN, add))
     }
 
-    fn test(&self, sink: Name) -> BoxFuture<'_, (NodeId, Result<String, String>)> {
-        Box::pin(async move { (self.0.nodes.me(), self.0.sinks.test(&sink).await) })
+    /// Tests the connection from this node. Returns the node's ID and a description of the result.
+    pub fn test(&self, sink: Name) -> BoxFuture<'_, (NodeId, Result<String, String>)> {
+        Box::pin(async move {
+            (
+                self.cluster.0.nodes.me(),
+                self.cluster.0.sinks.test(&sink).await,
+            )
+        })
     }
 
-    fn dead_letters(&self, sink: Name, limit: usize) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
+    /// The oldest dead letters of one.
+    pub fn dead_letters(
+        &self,
+        sink: Name,
+        limit: usize,
+    ) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
         let add = move |all: &mut Vec<DeadLetter>, answer| {
             if let SinkAnswer::DeadLetters(some) = answer {
                 all.extend(some);
@@ -121,11 +154,13 @@ impl Sinks for Operations {
         Box::pin(self.gather(SinkAsk::DeadLetters { sink, limit }, DONE_WITHIN, add))
     }
 
-    fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
+    /// Puts them into the spools again, and tells how many.
+    pub fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
         self.count(SinkAsk::Retry(sink))
     }
 
-    fn delete_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
+    /// Deletes them, and tells how many.
+    pub fn delete_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
         self.count(SinkAsk::Delete(sink))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -26,7 +26,7 @@ use umbel_storage::{
     space::{Probe, probe_of},
 };
 
-use crate::{config::Config, secrets};
+use crate::catalog::secrets;
 
 /// In the data folder.
 const SPOOLS: &str = "spool";
@@ -38,22 +38,30 @@ const ASK_AGAIN_EVERY: Duration = Duration::from_secs(10);
 const DELIVERED_WITHIN: Duration = Duration::from_secs(2);
 const STOPPING: &str = "the node is stopping";
 
+pub struct SinkSettings {
+    pub data_dir: PathBuf,
+    /// Disk space that is reserved for the log and the state.
+    pub reserve_bytes: u64,
+    /// Free disk space that the history needs.
+    pub history_bytes: u64,
+}
+
 /// The sinks of this node, and what has them follow the catalog.
-pub(crate) struct Running {
-    pub(crate) sinks: Arc<Sinks>,
+pub struct SinkRunner {
+    pub sinks: Arc<Sinks>,
     follower: AbortOnDropHandle<()>,
 }
 
-impl Running {
+impl SinkRunner {
     /// When it returns, every sink that this node knows takes records.
-    pub(crate) async fn start(
-        config: &Config,
+    pub async fn start(
+        settings: &SinkSettings,
         (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
         broker: &Arc<Broker>,
         clock: &Arc<dyn Clock>,
         adopted: watch::Sender<u64>,
     ) -> Self {
-        let data: &Path = &config.node.data_dir;
+        let data: &Path = &settings.data_dir;
         let host = ThisNode {
             me: nodes.me(),
             nodes: Arc::downgrade(nodes),
@@ -61,11 +69,8 @@ impl Running {
             broker: Arc::downgrade(broker),
             clock: Arc::clone(clock),
             free_bytes: probe_of(data),
-            reserve_bytes: config.storage.reserve,
-            history_bytes: config
-                .history
-                .as_ref()
-                .map_or(0, |history| history.free_bytes_min),
+            reserve_bytes: settings.reserve_bytes,
+            history_bytes: settings.history_bytes,
         };
         let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
         sinks.adopt(defined(catalog)).await;
@@ -77,7 +82,7 @@ impl Running {
     }
 
     /// What is not delivered by then waits on the disk for the next start.
-    pub(crate) async fn stop(self, patience: Duration) {
+    pub async fn stop(self, patience: Duration) {
         drop(self.follower);
         let stopped = self.sinks.stop(DELIVERED_WITHIN.min(patience / 2));
         if timeout(patience.max(DELIVERED_WITHIN), stopped)
@@ -134,7 +139,7 @@ fn defined(catalog: &CatalogStore) -> BTreeMap<Name, Defined> {
 }
 
 /// Whether this program can run the sink that a change makes. To be asked while the secrets that it brings are plain.
-pub(crate) fn check(catalog: &CatalogStore, change: &Change) -> Result<(), Rejected> {
+pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), Rejected> {
     if change.kind != Kind::Sink {
         return Ok(());
     }

@@ -7,19 +7,19 @@ use umbel_core::{
     certificate::CertificateId,
     time::Timestamp,
 };
-use umbel_http::{catalog::Refused, sites::LinkError};
 use umbel_pki::{
     Period, Signer, SigningRequest, certificate_id, pem, site_authority_name, subject,
 };
 
 use super::{
-    Sites,
+    SiteService,
     dialer::Dialer,
+    model::LinkError,
     wire::{Call, Reply, unfitting},
 };
 use crate::{
-    authorities::{OF_LINK, OF_RETIRED},
-    catalog::refused,
+    catalog::{Refused, refused},
+    certificates::{OF_LINK, OF_RETIRED},
 };
 
 /// Who is said to have changed it.
@@ -35,7 +35,7 @@ fn change(name: &str, verb: Verb) -> Result<Change, LinkError> {
     })
 }
 
-impl Sites {
+impl SiteService {
     /// Its certificate, as this end has it.
     pub(super) fn authority_of(&self, site: &str) -> Option<CertificateDer<'static>> {
         let all = self.signers.authorities();
@@ -56,7 +56,11 @@ impl Sites {
 
     async fn change_authority(&self, name: &str, verb: Verb) -> Result<(), LinkError> {
         let change = self.signers.sealed(change(name, verb)?).await?;
-        self.desk.catalog.change(change).await.map_err(refused)?;
+        self.certificates
+            .catalog
+            .change(change)
+            .await
+            .map_err(refused)?;
         Ok(())
     }
 

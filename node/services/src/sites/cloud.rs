@@ -8,11 +8,11 @@ use umbel_actors::{
     remote::site_sync::{Party, Verdict},
 };
 use umbel_core::site_sync::{Digest, End, Item, Pace};
-use umbel_http::sites::LinkError;
 use umbel_pki::certificate_id;
 
 use super::{
-    Sites, metrics,
+    SiteService, metrics,
+    model::LinkError,
     token::digest,
     transfer::{COUNTED_MAX, Outgoing},
     wire::{self, Answer, BATCH_BYTES, Batch, Call, Reply},
@@ -28,7 +28,7 @@ const SPENT: LinkError = LinkError::Stranger(
     "the token is used, has expired, or was replaced by a newer one: `umbel ctl sites token` in the cloud creates another",
 );
 
-impl Sites {
+impl SiteService {
     pub(super) async fn serve(
         &self,
         site: &str,

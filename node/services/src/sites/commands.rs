@@ -12,11 +12,11 @@ use umbel_core::{
     ids::ClientId,
     time::Timestamp,
 };
-use umbel_http::sites::LinkError;
 
 use super::{
-    Sites,
+    SiteService,
     dialer::Dialer,
+    model::LinkError,
     wire::{BATCH_BYTES, Call, Reply, unfitting},
 };
 
@@ -42,7 +42,7 @@ impl Commands {
     }
 }
 
-impl Sites {
+impl SiteService {
     /// In the cloud: whether a site has yet to confirm a command or a cancellation.
     pub(super) async fn has_new_commands(&self, site: &str) -> Result<bool, LinkError> {
         let listing = SiteListing {
@@ -51,7 +51,7 @@ impl Sites {
             after: None,
             limit: 1,
         };
-        let executions = self.desk.router.executions()?;
+        let executions = self.certificates.router.executions()?;
         Ok(!executions.devices_of_site(listing).await?.is_empty())
     }
 
@@ -61,7 +61,7 @@ impl Sites {
         site: &str,
         mut after: Option<ClientId>,
     ) -> Result<Reply, LinkError> {
-        let executions = self.desk.router.executions()?;
+        let executions = self.certificates.router.executions()?;
         loop {
             let listing = SiteListing {
                 site: site.to_owned(),
@@ -96,7 +96,7 @@ impl Sites {
         site: &str,
         reports: Vec<SiteReport>,
     ) -> Result<Reply, LinkError> {
-        let executions = &self.desk.router.executions()?;
+        let executions = &self.certificates.router.executions()?;
         let adopted = reports.into_iter().map(|report| async move {
             let device = report.key.device.clone();
             executions.report_of_site(&device, site, report).await
@@ -112,7 +112,7 @@ impl Sites {
         dialer: &Dialer,
         previous: Commands,
     ) -> Result<Commands, LinkError> {
-        let executions = self.desk.router.executions()?;
+        let executions = self.certificates.router.executions()?;
         let (mut after, mut is_open, mut has_moved) = (None, false, false);
         let mut listed = BTreeSet::new();
         loop {

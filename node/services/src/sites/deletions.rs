@@ -9,11 +9,11 @@ use umbel_core::{
     site_sync::End,
     time::Timestamp,
 };
-use umbel_http::sites::{LinkError, PendingDeletion, PersonDeletion};
 
 use super::{
-    Sites,
+    SiteService,
     dialer::Dialer,
+    model::{LinkError, PendingDeletion, PersonDeletion},
     wire::{Call, Reply},
 };
 
@@ -65,7 +65,7 @@ impl Deletion {
     }
 }
 
-impl Sites {
+impl SiteService {
     /// Orders a deletion on the other side of each link in the caller's scope, unless it is a dry run.
     pub(super) async fn order_deletion(
         &self,
@@ -201,7 +201,7 @@ impl Sites {
     async fn delete_events_of_person(&self, events: Filter) -> Result<(), Refused> {
         // A filter without a person would delete all events.
         if events.person.is_some() {
-            let store = self.desk.router.event_store()?;
+            let store = self.certificates.router.event_store()?;
             Box::pin(store.delete(events, false)).await?;
         }
         Ok(())
@@ -212,7 +212,11 @@ impl Sites {
         let (Some(person), Some(until)) = (&order.events.person, order.enrolled_until) else {
             return Ok(());
         };
-        let lists = self.desk.router.lists().ok_or(Refused::Unavailable)?;
+        let lists = self
+            .certificates
+            .router
+            .lists()
+            .ok_or(Refused::Unavailable)?;
         let holding = lists.holding(person.as_str()).await?;
         for list in holding.iter().filter(|list| list.site == site) {
             let changed_at = lists.changed_at(list, person.as_str()).await?;
@@ -236,7 +240,7 @@ impl Sites {
         site: &str,
         edit: impl Fn(&mut Vec<Deletion>),
     ) -> Result<Vec<Deletion>, LinkError> {
-        let (store, key) = (self.desk.router.kv()?, key(site));
+        let (store, key) = (self.certificates.router.kv()?, key(site));
         let mut stored = store.get(&key).await?;
         for _ in 0..ATTEMPTS {
             let before = parsed(stored.as_deref())?;

@@ -7,11 +7,11 @@ use std::{
 
 use http_body_util::Full;
 use hyper::{Request, StatusCode, body::Bytes, header};
-use umbel_http::sites::{LinkError, exchange_path};
 use umbel_web::{Bounds, Web};
 
 use super::{
     metrics,
+    model::{LinkError, exchange_path},
     wire::{self, Call, Reply},
 };
 

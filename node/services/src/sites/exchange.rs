@@ -12,16 +12,16 @@ use umbel_core::{
     site_sync::{Cloud, End, Greeting, Item, Link, Role},
     time::Timestamp,
 };
-use umbel_http::sites::LinkError;
 
 use super::{
-    Sites,
+    SiteService,
     cloud::settled,
     commands::Commands,
     dialer::Dialer,
-    events::Unsent,
     links::place,
     metrics,
+    model::LinkError,
+    upload::Unsent,
     wire::{Answer, BATCH_BYTES, Batch, Call, Reply, unfitting},
 };
 
@@ -40,7 +40,7 @@ const ROUNDS_STUCK: u32 = 8;
 const MIRROR_EVERY: Duration = Duration::from_hours(6);
 
 /// Exchanges with the cloud as long as somebody waits for it.
-pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
+pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
     let mut this = Exchanges {
         sites,
         party: Party {
@@ -81,7 +81,7 @@ pub(super) async fn run(sites: Arc<Sites>, site: String, cloud: Cloud) {
 }
 
 struct Exchanges {
-    sites: Arc<Sites>,
+    sites: Arc<SiteService>,
     party: Party,
     /// A new join replaces it a moment before these exchanges are ended: what they have to say is not of that link.
     role: Role,
@@ -269,7 +269,7 @@ impl Exchanges {
             return Ok(());
         }
         // This site may have lost data, and would then give out list versions a second time.
-        if let Some(lists) = self.sites.desk.router.lists() {
+        if let Some(lists) = self.sites.certificates.router.lists() {
             Box::pin(lists.renew_issuer()).await?;
         }
         while !rows.walk(&self.party, &Task::Fill(generation)).await? {

@@ -10,19 +10,19 @@ use umbel_core::{
     site_sync::{Backlog, Cloud, End, Invitation, Link, Pace, Role},
     time::Timestamp,
 };
-use umbel_http::{
-    auth::Secret,
-    sites::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteLinks},
-};
 use umbel_pki::{has_signed, load_certificates, pem};
 
 use super::{
-    Sites,
+    SiteService,
     dialer::Dialer,
+    model::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion},
     token::{self, Token, digest, new_secret, site_name},
     wire::{Call, Reply, unfitting},
 };
-use crate::{authorities::Sealer, catalog::refused};
+use crate::{
+    catalog::{Sealer, refused},
+    users::Secret,
+};
 
 /// How long a request waits for the owner of the first shard.
 const WAIT: Duration = Duration::from_secs(8);
@@ -37,7 +37,7 @@ fn conflict<T>(why: impl Into<String>) -> Result<T, LinkError> {
     Err(LinkError::Conflict(why.into()))
 }
 
-impl Sites {
+impl SiteService {
     /// What waits for each of these links, counted up to `most` in each shard.
     pub(super) async fn with_backlogs(
         &self,
@@ -95,7 +95,7 @@ impl Sites {
             .skip(1)
             .filter(|one| has_signed(one, one))
             .cloned();
-        let mut known = self.desk.authorities().into_iter().chain(roots);
+        let mut known = self.certificates.authorities().into_iter().chain(roots);
         let signer = known.find(|authority| chain.iter().any(|one| has_signed(authority, one)));
         Ok(signer.as_ref().map(pem))
     }
@@ -115,7 +115,7 @@ impl Sites {
             conditions: Conditions::default(),
             by: invite.by,
         };
-        match self.desk.catalog.change(change).await {
+        match self.certificates.catalog.change(change).await {
             Ok(_) | Err(CatalogError::Rejected(Rejected::Exists(..))) => {},
             Err(why) => return Err(refused(why).into()),
         }
@@ -160,7 +160,11 @@ impl Sites {
         let urls = token::urls(if urls.is_empty() { &named } else { &urls })?;
         self.check_free(&site, End::Site).await?;
         let (key, secret) = (
-            self.desk.catalog.sealing_key().await.map_err(refused)?,
+            self.certificates
+                .catalog
+                .sealing_key()
+                .await
+                .map_err(refused)?,
             new_secret(),
         );
         let Some(sealed) = Sealer::new(&key).and_then(|sealer| sealer.seal(&place(&site), &secret))
@@ -241,14 +245,14 @@ impl Sites {
         }
         Ok(true)
     }
-}
 
-impl SiteLinks for Sites {
-    fn store(&self) -> Result<SiteStore, Refused> {
+    /// Their rows.
+    pub fn store(&self) -> Result<SiteStore, Refused> {
         self.rows()
     }
 
-    fn statuses<'a>(
+    /// That of one site, or all.
+    pub fn statuses<'a>(
         &'a self,
         site: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<LinkStatus>, LinkError>> {
@@ -258,7 +262,8 @@ impl SiteLinks for Sites {
         })
     }
 
-    fn delete_person<'a>(
+    /// Orders a deletion on the other side of each link. A dry run only reports what is pending.
+    pub fn delete_person<'a>(
         &'a self,
         deletion: &'a PersonDeletion,
         is_dry_run: bool,
@@ -266,7 +271,8 @@ impl SiteLinks for Sites {
         Box::pin(self.order_deletion(deletion, is_dry_run))
     }
 
-    fn invite<'a>(
+    /// In the cloud: a token with which a site joins, and its end.
+    pub fn invite<'a>(
         &'a self,
         site: &'a str,
         invite: Invite,
@@ -274,7 +280,8 @@ impl SiteLinks for Sites {
         Box::pin(self.make_token(site, invite))
     }
 
-    fn answer<'a>(
+    /// In the cloud: answers a call of a site, which shows a secret.
+    pub fn answer<'a>(
         &'a self,
         site: &'a str,
         secret: &'a str,
@@ -283,7 +290,8 @@ impl SiteLinks for Sites {
         Box::pin(self.serve(site, secret, call))
     }
 
-    fn join(
+    /// Makes this cluster the site of a token, at other addresses than it names if there are any. Gives back its name.
+    pub fn join(
         &self,
         token: Secret,
         urls: Vec<String>,
@@ -292,7 +300,8 @@ impl SiteLinks for Sites {
         Box::pin(self.join_cloud(token, urls, pace))
     }
 
-    fn sync<'a>(
+    /// At the site: has an exchange begin, at this pace from now on; whether it was over before the answer is due.
+    pub fn sync<'a>(
         &'a self,
         site: &'a str,
         pace: Option<Pace>,
@@ -300,7 +309,8 @@ impl SiteLinks for Sites {
         Box::pin(self.ask_for_exchange(site, pace))
     }
 
-    fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>> {
+    /// Ends a link at this end.
+    pub fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>> {
         Box::pin(self.end_link(site))
     }
 }

@@ -10,16 +10,15 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::remote::site_sync::{Party, Task};
 use umbel_core::site_sync::{Backlog, Cloud, End, Link, Role};
-use umbel_http::sites::LinkError;
 
-use super::{Sites, exchange, metrics, transfer::COUNTED_MAX};
+use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 
-impl Sites {
+impl SiteService {
     /// Looks after links as long as the handle is there.
-    pub(crate) fn start(self: Arc<Self>) -> AbortOnDropHandle<()> {
+    pub fn start(self: Arc<Self>) -> AbortOnDropHandle<()> {
         let mut upkeep = Upkeep {
             sites: self,
             exchanges: None,
@@ -59,7 +58,7 @@ impl Sites {
         let (rows, site, generation) = (self.rows()?, party.site.as_str(), link.generation);
         if link.filled != generation {
             if rows.walk(party, &Task::Fill(generation)).await? {
-                Box::pin(self.desk.share_loose(site)).await?;
+                Box::pin(self.certificates.share_loose(site)).await?;
                 rows.change(site, |link| {
                     if let Some(link) = link {
                         link.filled = generation;
@@ -101,7 +100,7 @@ fn tell(site: &str, is_silent: bool) {
 }
 
 struct Upkeep {
-    sites: Arc<Sites>,
+    sites: Arc<SiteService>,
     /// With which cloud, if this cluster is a site.
     exchanges: Option<(Cloud, AbortOnDropHandle<()>)>,
     /// The sites whose gauges are not 0.

@@ -18,7 +18,7 @@ const CHANGES: &str = "umbel_site_changes_total";
 const BYTES: &str = "umbel_site_bytes_total";
 const EXCHANGES: &str = "umbel_site_exchanges_total";
 
-pub(crate) fn describe() {
+pub fn describe() {
     describe_gauge!(
         UNSENT,
         "Changes that the other end of a site link has not acknowledged"

@@ -5,20 +5,23 @@
 //! ([`wire`]). Both take changes in and out in the same way ([`transfer`]); [`resources`] and trust ([`authority`]) go down,
 //! [`events`] up, and [`commands`] down and their results up. The owner of the first shard looks after the links ([`upkeep`]), and people ask for [`links`].
 
-mod authority;
+mod ca;
 mod cloud;
 mod commands;
 mod deletions;
 mod dialer;
-mod events;
 mod exchange;
 mod links;
+mod maintenance;
 mod metrics;
+mod model;
 mod resources;
 mod token;
 mod transfer;
-mod upkeep;
+mod upload;
 mod wire;
+#[cfg(test)]
+mod wire_tests;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -26,16 +29,25 @@ use tokio::sync::Semaphore;
 use umbel_actors::{Refused, SiteStore};
 use umbel_core::time::Timestamp;
 
-pub(crate) use self::metrics::describe;
-use crate::{authorities::Signers, certificates::CertificateDesk, config::Config};
+pub use self::{
+    metrics::describe,
+    model::{Invite, LinkError, LinkStatus, PendingDeletion, PersonDeletion, exchange_path},
+};
+use crate::certificates::{CertificateService, Signers};
 
 /// Live sites that wait for news at this node: each holds one of the requests that the API takes at once.
 const WAITING_MAX: usize = 100;
 
+#[derive(Default)]
+pub struct SiteSettings {
+    /// The certificate file of the HTTPS API. Join tokens pin its CA.
+    pub api_certificate: Option<PathBuf>,
+}
+
 /// See the module.
-pub(crate) struct Sites {
+pub struct SiteService {
     /// Certificates, and with them the router, the catalog and the clock.
-    desk: CertificateDesk,
+    certificates: CertificateService,
     signers: Arc<Signers>,
     shards: u16,
     /// The file of what the API shows, if it has TLS.
@@ -43,27 +55,27 @@ pub(crate) struct Sites {
     waiting: Semaphore,
 }
 
-impl Sites {
-    pub(crate) fn new(
-        config: &Config,
-        desk: &CertificateDesk,
+impl SiteService {
+    pub fn new(
+        settings: SiteSettings,
+        certificates: &CertificateService,
         signers: &Arc<Signers>,
         shards: u16,
     ) -> Arc<Self> {
         Arc::new(Self {
-            desk: desk.clone(),
+            certificates: certificates.clone(),
             signers: Arc::clone(signers),
             shards,
-            api_certificate: config.api.as_ref().map(|api| api.pair.certificate.clone()),
+            api_certificate: settings.api_certificate,
             waiting: Semaphore::new(WAITING_MAX),
         })
     }
 
     fn rows(&self) -> Result<SiteStore, Refused> {
-        self.desk.router.sites()
+        self.certificates.router.sites()
     }
 
     fn now(&self) -> Timestamp {
-        self.desk.clock.shared()
+        self.certificates.clock.shared()
     }
 }

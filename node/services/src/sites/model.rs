@@ -1,17 +1,16 @@
-//! What the API asks about the links of sites: one narrow trait.
+//! Requests, results and errors of site links.
 
 use std::time::Duration;
 
 use thiserror::Error;
-use umbel_actors::{Refused, SiteStore};
+use umbel_actors::Refused;
 use umbel_core::{
     access::Reach,
     event::Filter,
-    site_sync::{Backlog, Link, Pace},
-    time::Timestamp,
+    site_sync::{Backlog, Link},
 };
 
-use crate::{auth::Secret, catalog, certificates, port::BoxFuture};
+use crate::{catalog, certificates};
 
 /// Where a site sends its calls, after the address of the cloud.
 pub fn exchange_path(site: &str) -> String {
@@ -86,49 +85,4 @@ pub struct PendingDeletion {
     pub sites: Vec<String>,
     /// At a site: whether the cloud has yet to confirm.
     pub cloud: bool,
-}
-
-/// Both ends of links.
-pub trait SiteLinks: Send + Sync + 'static {
-    /// Their rows.
-    fn store(&self) -> Result<SiteStore, Refused>;
-    /// That of one site, or all.
-    fn statuses<'a>(
-        &'a self,
-        site: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<Vec<LinkStatus>, LinkError>>;
-    /// In the cloud: a token with which a site joins, and its end.
-    fn invite<'a>(
-        &'a self,
-        site: &'a str,
-        invite: Invite,
-    ) -> BoxFuture<'a, Result<(Secret, Timestamp), LinkError>>;
-    /// In the cloud: answers a call of a site, which shows a secret.
-    fn answer<'a>(
-        &'a self,
-        site: &'a str,
-        secret: &'a str,
-        call: &'a [u8],
-    ) -> BoxFuture<'a, Result<Vec<u8>, LinkError>>;
-    /// Makes this cluster the site of a token, at other addresses than it names if there are any. Gives back its name.
-    fn join(
-        &self,
-        token: Secret,
-        urls: Vec<String>,
-        pace: Pace,
-    ) -> BoxFuture<'_, Result<String, LinkError>>;
-    /// At the site: has an exchange begin, at this pace from now on; whether it was over before the answer is due.
-    fn sync<'a>(
-        &'a self,
-        site: &'a str,
-        pace: Option<Pace>,
-    ) -> BoxFuture<'a, Result<bool, LinkError>>;
-    /// Orders a deletion on the other side of each link. A dry run only reports what is pending.
-    fn delete_person<'a>(
-        &'a self,
-        deletion: &'a PersonDeletion,
-        is_dry_run: bool,
-    ) -> BoxFuture<'a, Result<PendingDeletion, LinkError>>;
-    /// Ends a link at this end.
-    fn unlink<'a>(&'a self, site: &'a str) -> BoxFuture<'a, Result<(), LinkError>>;
 }

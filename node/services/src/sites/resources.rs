@@ -12,17 +12,17 @@ use umbel_core::{
     site_sync::{Clash, Conflict, End, Item, Side, Why},
     time::Timestamp,
 };
-use umbel_http::sites::LinkError;
 use umbel_pki::{certificate_id, load_certificates, pem};
 
 use super::{
-    Sites,
+    SiteService,
     dialer::Dialer,
+    model::LinkError,
     wire::{BATCH_BYTES, Call, Key, Reply, unfitting},
 };
 use crate::{
-    authorities::{OF_LINK, OF_RETIRED},
     catalog::refused,
+    certificates::{OF_LINK, OF_RETIRED},
 };
 
 /// Resources that are asked for at once.
@@ -84,14 +84,14 @@ fn offer(certificate: &CertificateDer<'_>, spec: &Value) -> (Key, (Kind, Arc<Res
     )
 }
 
-impl Sites {
+impl SiteService {
     /// Changes with whatever of this catalog may go down.
     pub(super) fn edition(&self) -> u64 {
-        self.desk.catalog.read(mirror::edition)
+        self.certificates.catalog.read(mirror::edition)
     }
 
     fn resources(&self) -> Resources {
-        self.desk.catalog.read(|catalog| {
+        self.certificates.catalog.read(|catalog| {
             let mut all = Resources::new();
             for kind in kinds() {
                 for (name, resource) in catalog.list(kind, None) {
@@ -112,7 +112,7 @@ impl Sites {
             Name::parse(name).is_ok_and(|name| mirror::is_for(site, (*kind, &name), resource))
         });
         let file = self
-            .desk
+            .certificates
             .authorities
             .as_deref()
             .and_then(|file| load_certificates(file).ok());
@@ -140,7 +140,7 @@ impl Sites {
 
     pub(super) async fn manifest(&self, site: &str) -> Result<Reply, LinkError> {
         // Another node may have told the site more than this one knows.
-        let caught_up = self.desk.catalog.catch_up().await;
+        let caught_up = self.certificates.catalog.catch_up().await;
         caught_up.map_err(|why| refused(why.into()))?;
         let (edition, all) = (self.edition(), self.offered(site).into_iter());
         let all = all.map(|(key, (kind, resource))| (key, mirror::fingerprint(kind, &resource)));
@@ -148,7 +148,7 @@ impl Sites {
     }
 
     pub(super) async fn fetch(&self, site: &str, keys: &[Key]) -> Result<Reply, LinkError> {
-        let caught_up = self.desk.catalog.catch_up().await;
+        let caught_up = self.certificates.catalog.catch_up().await;
         caught_up.map_err(|why| refused(why.into()))?;
         let (all, mut specs, mut bytes) = (self.offered(site), Vec::new(), 0);
         for key in keys.iter().take(FETCHED_MAX) {
@@ -294,7 +294,7 @@ impl Sites {
     /// Gives back why it must not be. That holds up nothing else.
     async fn change_resource(&self, change: Change) -> Result<Option<String>, LinkError> {
         let what = format!("{} `{}`", change.kind, change.name);
-        match self.desk.catalog.change(change).await {
+        match self.certificates.catalog.change(change).await {
             Ok(_) => Ok(None),
             Err(CatalogError::Rejected(why)) => Ok(Some(format!(
                 "the site's {what} differs from the cloud's: {why}"

@@ -6,7 +6,9 @@ use rand::Rng as _;
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
 use umbel_core::{catalog::Name, site_sync::Digest};
-use umbel_http::{auth::Secret, sites::LinkError};
+
+use super::model::LinkError;
+use crate::users::Secret;
 
 const PREFIX: &str = "umbel_site_";
 const URLS_MAX: usize = 16;

@@ -19,9 +19,8 @@ use umbel_core::{
     shadow::ShadowKind,
     site_sync::{End, Item, Replica, content},
 };
-use umbel_http::sites::LinkError;
 
-use super::Sites;
+use super::{SiteService, model::LinkError};
 
 /// Devices that are worked on at once: they share entries of the log.
 const AT_ONCE: usize = 64;
@@ -57,7 +56,7 @@ impl Lane {
     }
 }
 
-impl Sites {
+impl SiteService {
     /// About so many bytes of what the other end lacks.
     pub(super) async fn outgoing(&self, party: &Party, bytes: u32) -> Result<Outgoing, LinkError> {
         let (rows, until) = (self.rows()?, Instant::now() + REVIEWS_WITHIN);
@@ -123,7 +122,7 @@ impl Sites {
     ) -> Option<Ticket> {
         let reviewed = async {
             if self.rows()?.review(party, &device).await? {
-                self.desk.share_all_of(&device).await?;
+                self.certificates.share_all_of(&device).await?;
             }
             Ok(Verdict::Settled)
         };
@@ -240,7 +239,7 @@ impl Sites {
                 BTreeSet::new()
             },
         };
-        let (router, mut ordered) = (&self.desk.router, None);
+        let (router, mut ordered) = (&self.certificates.router, None);
         if let (End::Site, Item::Shadow(device, ShadowKind::Classic)) = (party.end, &item) {
             ordered = router.ordered_state(device).await?;
         }
@@ -248,11 +247,13 @@ impl Sites {
         let (verdict, wanted) = rows.receive(party, incoming).await?;
         match (item, wanted) {
             (Item::Certificate(device, id), Some(wanted)) => {
-                self.desk
+                self.certificates
                     .mirror_certificate(party, (device, id), &wanted)
                     .await?;
             },
-            (Item::Ban(device), Some(wanted)) => self.desk.mirror_ban(device, &wanted).await?,
+            (Item::Ban(device), Some(wanted)) => {
+                self.certificates.mirror_ban(device, &wanted).await?
+            },
             (Item::Shadow(device, _), _) => {
                 if let Some(before) = ordered {
                     router.send_changed_orders(&device, &before).await?;
@@ -265,7 +266,7 @@ impl Sites {
 
     /// The group memberships that a site may not change. A site has no permission to grant policies.
     fn guarded(&self) -> BTreeSet<String> {
-        self.desk.catalog.read(|catalog| {
+        self.certificates.catalog.read(|catalog| {
             let groups = catalog.list(Kind::Group, None).map(|(name, _)| name);
             let groups = groups.filter(|group| {
                 let grant = Grant::Membership {

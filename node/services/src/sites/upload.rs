@@ -12,7 +12,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{Sites, wire::Events};
+use super::{SiteService, wire::Events};
 
 /// Events that are read of each shard for a batch.
 const OF_A_SHARD: usize = 64;
@@ -31,13 +31,13 @@ pub(super) struct Unsent {
     pub(super) cursors: Vec<u64>,
 }
 
-impl Sites {
+impl SiteService {
     async fn events_after(
         &self,
         cursors: &[u64],
         limit: usize,
     ) -> Result<Vec<Vec<Event>>, Refused> {
-        let (store, mut asked) = (self.desk.router.event_store()?, Vec::new());
+        let (store, mut asked) = (self.certificates.router.event_store()?, Vec::new());
         for shard in 0..self.shards {
             let after = cursors.get(usize::from(shard)).copied().unwrap_or_default();
             asked.push(Box::pin(store.changes(ShardId(shard), after, limit)));
@@ -99,7 +99,7 @@ impl Sites {
         device: DeviceId,
         parts: Vec<Part>,
     ) -> Result<(), Refused> {
-        let router = &self.desk.router;
+        let router = &self.certificates.router;
         let cloud = Party {
             site: site.to_owned(),
             end: End::Cloud,

@@ -13,10 +13,12 @@ use umbel_core::{
     site_sync::{Digest, Greeting},
     time::Timestamp,
 };
-use umbel_http::sites::LinkError;
 use umbel_storage::codec;
 
-use super::deletions::{Deletion, DeletionReport};
+use super::{
+    deletions::{Deletion, DeletionReport},
+    model::LinkError,
+};
 
 const FORMAT: u8 = 1;
 /// What the changes of a call or a reply weigh, about: with its receipts a call stays within the body of a request.
@@ -119,6 +121,3 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LinkError> 
 pub(super) fn unfitting() -> LinkError {
     LinkError::Conflict("the cloud's response does not match the request".to_owned())
 }
-
-#[cfg(test)]
-mod tests;

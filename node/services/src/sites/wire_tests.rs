@@ -2,16 +2,22 @@
 
 use std::time::Duration;
 
+use serde::Serialize;
+use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
 use umbel_core::{
     catalog::Name,
     device::LastError,
-    event::{EventId, Filter, PersonId},
-    execution::{self, Command, Delivery, Execution, Invocation, Source, Task},
-    ids::ShardId,
-    site_sync::{Item, Pace, Replica},
+    event::{EventId, Filter, Part, PersonId},
+    execution::{self, Command, Delivery, Execution, Invocation, SiteCommand, Source, Task},
+    ids::{ClientId, DeviceId, ShardId},
+    site_sync::{Greeting, Item, Pace, Replica},
+    time::Timestamp,
 };
 
-use super::*;
+use super::{
+    deletions::{Deletion, DeletionReport},
+    wire::{Answer, Batch, Call, Reply, *},
+};
 
 fn hex(message: &impl Serialize) -> String {
     let bytes = encode(message).unwrap().into_iter();

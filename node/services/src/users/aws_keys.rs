@@ -7,19 +7,20 @@ use umbel_core::{
     catalog::{Fault, Kind, Name, Rejected, Token, Verb, members},
     json::{Json, write_value},
 };
-use umbel_http::{
-    auth::{Denied, Principal, Secret},
-    catalog::{Prepared, Refused},
-};
 
-use super::{People, prepare::stored};
+use super::{
+    UserService,
+    gatekeeper::{Denied, Secret},
+    prepare::stored,
+};
 use crate::{
-    authorities::{Sealer, Vault},
-    catalog::refused,
+    access::Principal,
+    catalog::{Prepared, Refused, Sealer, refused},
+    certificates::Vault,
 };
 
 /// A change of a token as it may be written down: with its secret sealed, if it is to sign and has just been made.
-pub(crate) async fn with_signing_key(
+pub async fn with_signing_key(
     vault: &dyn Vault,
     mut prepared: Prepared,
 ) -> Result<Prepared, Refused> {
@@ -65,7 +66,7 @@ pub(crate) async fn with_signing_key(
     Ok(prepared)
 }
 
-impl People {
+impl UserService {
     /// Opens what tokens sign with.
     pub(crate) fn with_vault(mut self, vault: std::sync::Arc<dyn Vault>) -> Self {
         self.vault = Some(vault);

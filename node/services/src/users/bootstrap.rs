@@ -10,17 +10,21 @@ use std::{
 };
 
 use rand::Rng as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Rejected, User, Verb},
     people::secret::Purpose,
 };
-use umbel_http::{auth::Secret, catalog::Refused};
 
-use super::{LOCAL, People, new_secret, prepared, with_signing_key};
+use super::{
+    LOCAL, UserService, aws_keys::with_signing_key, gatekeeper::Secret, new_secret,
+    prepare::prepared, settings::UserSettings,
+};
+use crate::{catalog::Refused, certificates::Signers};
 
 /// The file with the machine's own key, in the data folder.
-pub(crate) const KEY_FILE: &str = "local-admin-token";
+pub(super) const KEY_FILE: &str = "local-admin-token";
 /// The first user.
 pub(super) const ADMIN: &str = "admin";
 /// The token that signs for tools of AWS.
@@ -32,6 +36,9 @@ const GROUPS: usize = 4;
 /// Between two tries: the cluster may have no majority yet.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// How long a start waits for the first user: whoever tries a node out reads the password among the first lines.
+const FOUND_WITHIN: Duration = Duration::from_secs(3);
 
 /// Writes a file that nobody but its owner reads, in the place of one that may have been open to others.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
@@ -47,7 +54,7 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Makes a new key of this machine: whoever reads the data folder is the user who runs the node, and may do everything.
-pub(crate) fn new_key(data: &Path) -> (String, PathBuf) {
+pub(super) fn new_key(data: &Path) -> (String, PathBuf) {
     let (key, path) = (new_secret(Purpose::Machine), data.join(KEY_FILE));
     if let Err(error) = write_private(&path, &key) {
         // A node whose disk is full serves all the same.
@@ -57,14 +64,14 @@ pub(crate) fn new_key(data: &Path) -> (String, PathBuf) {
 }
 
 /// A user who is made if there is none.
-pub(crate) struct FirstUser {
+pub(super) struct FirstUser {
     /// Where the password is written, instead of into the log.
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
 }
 
 impl FirstUser {
     /// Makes `admin`, unless the cluster has a user already, and tells the password once. Of several nodes one does it.
-    pub(crate) async fn found(self, people: Arc<People>) {
+    pub(super) async fn found(self, people: Arc<UserService>) {
         let mut made: Option<(String, String)> = None;
         let mut pause = PAUSE_MIN;
         while !people.has_users() {
@@ -120,7 +127,7 @@ impl FirstUser {
     }
 }
 
-impl People {
+impl UserService {
     /// Gives the first user a token that signs, and writes it down as tools of AWS read keys. Of several nodes one does it.
     pub(crate) async fn write_aws_credentials(&self, path: &Path) {
         let (mut tried, mut pause) = (Vec::new(), PAUSE_MIN);
@@ -208,4 +215,35 @@ fn new_password() -> String {
         .map(|_| (0..5).map(|_| letter()).collect())
         .collect();
     groups.join("-")
+}
+
+/// Gives a new cluster what it needs: the authority of this machine, if its key lies beside its certificate, and a first
+/// user. A cluster that has users is not new.
+pub async fn bootstrap(
+    settings: &UserSettings,
+    people: &Arc<UserService>,
+    signers: &Arc<Signers>,
+    is_standalone: bool,
+) -> AbortOnDropHandle<()> {
+    let first = FirstUser {
+        file: settings.admin_password_file.clone(),
+    };
+    let credentials = settings.aws_credentials_file.clone();
+    let ca = settings.ca_file.clone();
+    let (people, signers) = (Arc::clone(people), Arc::clone(signers));
+    let mut found = AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Some(ca) = ca
+            && !people.has_users()
+        {
+            signers.take_over(&ca).await;
+        }
+        first.found(Arc::clone(&people)).await;
+        if let Some(file) = credentials.filter(|file| !file.exists()) {
+            people.write_aws_credentials(&file).await;
+        }
+    }));
+    if is_standalone && timeout(FOUND_WITHIN, &mut found).await.is_err() {
+        tracing::debug!("there is no first user yet");
+    }
+    found
 }

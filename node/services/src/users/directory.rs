@@ -18,7 +18,8 @@ use umbel_core::{
     shared_map::SharedMap,
     time::Timestamp,
 };
-use umbel_http::auth::{Principal, Proof};
+
+use crate::access::{Principal, Proof};
 
 /// How long a change that was just made may take to be known here.
 const KNOWN_WITHIN: Duration = Duration::from_secs(1);

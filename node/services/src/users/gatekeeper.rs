@@ -4,13 +4,41 @@ use std::{borrow::Cow, fmt, net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use thiserror::Error;
 use tokio::sync::watch;
+use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::{Fault, Name},
     time::Timestamp,
 };
 
-use super::{Authorization, Callback, Principal};
-use crate::{catalog::Refused, port::BoxFuture};
+use crate::{access::Principal, catalog::Refused};
+
+/// The way to the provider.
+#[derive(Debug)]
+pub struct Authorization {
+    /// Which login it is: the provider says it again.
+    pub state: String,
+    /// Where the browser goes.
+    pub url: String,
+    /// What this browser has to bring when it comes back, and nobody else knows.
+    pub secret: Secret,
+}
+
+/// Somebody who comes back from the provider.
+#[derive(Debug)]
+pub struct Callback {
+    /// What the provider gave them, to be exchanged for its word on who they are.
+    pub code: Secret,
+    /// Which [`Authorization`] they say this belongs to.
+    pub state: String,
+    /// What their browser brings of it.
+    pub secret: Secret,
+    /// How the browser calls this server: `https://fleet.example.com:8444`.
+    pub origin: String,
+    /// Where the request comes from.
+    pub address: IpAddr,
+    /// What the client calls itself.
+    pub agent: Option<String>,
+}
 
 /// Knows who there is, and what proves it.
 ///

@@ -9,12 +9,12 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
 use umbel_core::{catalog::Name, time::Timestamp};
-use umbel_http::auth::{Denied, LinkLogin, NewSession};
 
 use super::{
-    People,
+    UserService,
+    bootstrap::{ADMIN, KEY_FILE},
     directory::{Digest, hashed},
-    first::{ADMIN, KEY_FILE},
+    gatekeeper::{Denied, LinkLogin, NewSession},
 };
 
 const GOOD_FOR: Duration = Duration::from_hours(1);
@@ -22,7 +22,7 @@ const GOOD_FOR: Duration = Duration::from_hours(1);
 const SEPARATOR: char = '~';
 
 /// The code of a link for the first user, on the node that runs in this data folder.
-pub(crate) fn login_code(data: &Path, now: Timestamp) -> io::Result<String> {
+pub fn login_code(data: &Path, now: Timestamp) -> io::Result<String> {
     let key = fs::read_to_string(data.join(KEY_FILE))?;
     Ok(sign(&hashed(key.trim()), ADMIN, now + GOOD_FOR))
 }
@@ -70,7 +70,7 @@ impl UsedLinks {
     }
 }
 
-impl People {
+impl UserService {
     pub(super) async fn follow_link(&self, login: LinkLogin) -> Result<NewSession, Denied> {
         let unproven = |why| Denied::Unproven(format!("{why}: log in with a password").into());
         let code = login.code.reveal();

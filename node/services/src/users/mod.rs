@@ -6,19 +6,21 @@
 //!
 //! [`Gatekeeper`]: umbel_http::auth::Gatekeeper
 
-mod checks;
+mod aws_keys;
+mod bootstrap;
 mod directory;
-mod first;
 mod gatekeeper;
-mod hashes;
-mod link;
+mod login_link;
 mod oidc;
+mod password_checks;
+mod password_hashes;
 mod prepare;
-mod signed_on;
-mod signing;
+mod sessions;
+mod settings;
+mod sso;
 #[cfg(test)]
 mod tests;
-mod uses;
+mod token_usage;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -32,28 +34,36 @@ use umbel_core::{
     people::secret::{self, Purpose, RANDOM},
     time::Timestamp,
 };
-use umbel_http::{
-    auth::{Principal, Proof},
-    catalog::Refused,
-};
 
-pub use self::checks::{PasswordChecks, PasswordError};
-use self::directory::{Digest, Directory, hashed};
-pub(crate) use self::{
-    first::{FirstUser, new_key},
-    link::login_code,
-    oidc::Oidc,
+pub use self::{
+    aws_keys::with_signing_key,
+    bootstrap::bootstrap,
+    gatekeeper::{
+        Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange, Secret,
+        Session, SessionView,
+    },
+    login_link::login_code,
+    password_checks::{PasswordChecks, PasswordError},
     prepare::prepared,
-    signing::with_signing_key,
+    settings::{OidcSettings, UserSettings},
 };
-
-use crate::authorities::Vault;
+use self::{
+    bootstrap::new_key,
+    directory::{Digest, Directory, hashed},
+    login_link::UsedLinks,
+    oidc::Oidc,
+};
+use crate::{
+    access::{Principal, Proof},
+    catalog::{CatalogService, Refused},
+    certificates::Vault,
+};
 
 /// Who asks on this machine.
 const LOCAL: &str = "local";
 
 /// What people need of the catalog.
-pub(crate) trait Records: Send + Sync + 'static {
+pub trait Records: Send + Sync + 'static {
     /// Shows all resources.
     fn read(&self, read: &mut dyn FnMut(&Catalog));
     /// The number of the last change that is known, and word of later ones.
@@ -69,7 +79,7 @@ pub(crate) trait Records: Send + Sync + 'static {
 }
 
 /// See the module.
-pub struct People {
+pub struct UserService {
     records: Arc<dyn Records>,
     checks: Arc<PasswordChecks>,
     clock: Arc<dyn Clock>,
@@ -79,7 +89,7 @@ pub struct People {
     owner: Principal,
     key: Digest,
     key_file: PathBuf,
-    used_links: link::UsedLinks,
+    used_links: UsedLinks,
     /// Who else says who people are.
     oidc: Option<Oidc>,
     /// What opens secrets that are sealed.
@@ -88,9 +98,24 @@ pub struct People {
     following: [JoinHandle<()>; 2],
 }
 
-impl People {
+impl UserService {
+    /// Writes the machine key, and starts to follow the users and tokens in the catalog.
+    pub fn new(
+        settings: &UserSettings,
+        catalog: &CatalogService,
+        freshness: &Arc<Freshness>,
+    ) -> Self {
+        let (key, key_file) = new_key(&settings.data_dir);
+        let records = Arc::clone(&catalog.store) as Arc<dyn Records>;
+        let (checks, clock) = (Arc::clone(&catalog.checks), Arc::clone(&catalog.clock));
+        Self::start(records, checks, clock, (&key, key_file))
+            .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
+            .with_freshness(freshness)
+            .with_provider(settings.oidc.clone().map(Oidc::new))
+    }
+
     /// Follows the catalog from now on. The key is the machine's own, and in this file: whoever shows it may do everything.
-    pub(crate) fn start(
+    pub fn start(
         records: Arc<dyn Records>,
         checks: Arc<PasswordChecks>,
         clock: Arc<dyn Clock>,
@@ -113,7 +138,7 @@ impl People {
                 }
             }
         });
-        let noting = uses::note_all(Arc::clone(&records), Arc::clone(&directory));
+        let noting = token_usage::note_all(Arc::clone(&records), Arc::clone(&directory));
         let following = [following, tokio::spawn(noting)];
         let of_here = |rights| Principal {
             name: Arc::from(LOCAL),
@@ -129,7 +154,7 @@ impl People {
             owner: of_here(Rights::everything()),
             key: hashed(key),
             key_file,
-            used_links: link::UsedLinks::default(),
+            used_links: UsedLinks::default(),
             oidc: None,
             vault: None,
             freshness: Freshness::alone(),
@@ -167,7 +192,7 @@ impl People {
     }
 }
 
-impl Drop for People {
+impl Drop for UserService {
     fn drop(&mut self) {
         self.following.iter().for_each(JoinHandle::abort);
     }

@@ -11,7 +11,7 @@ use umbel_core::{
     time::Tick,
 };
 
-use super::hashes::{Busy, Hashes};
+use super::password_hashes::{Busy, Hashes};
 
 /// Why a password was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

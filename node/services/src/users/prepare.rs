@@ -6,21 +6,20 @@ use umbel_core::{
     people::secret::Purpose,
     time::Timestamp,
 };
-use umbel_http::{
-    auth::Secret,
-    catalog::{Prepared, Refused},
-};
 use umbel_pki::{check_credentials, password::HASH_PREFIX};
 
 use super::{
-    PasswordChecks, Records,
+    Records,
     directory::{hashed, hex},
-    hashes::Busy,
+    gatekeeper::Secret,
     new_secret,
+    password_checks::PasswordChecks,
+    password_hashes::Busy,
 };
+use crate::catalog::{Prepared, Refused};
 
 /// A change as it may be written down, with the secret that was made for it.
-pub(crate) async fn prepared(
+pub async fn prepared(
     checks: &PasswordChecks,
     records: &dyn Records,
     now: Timestamp,

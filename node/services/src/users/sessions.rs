@@ -4,6 +4,7 @@ use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 
 use rand::{Rng as _, distr::Alphanumeric};
 use tokio::sync::watch;
+use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::{
         Change, Conditions, Fault, IDLE_MAX, Kind, LIFE_MAX, Name, Outcome, Rejected,
@@ -15,19 +16,20 @@ use umbel_core::{
     },
     time::Timestamp,
 };
-use umbel_http::{
-    auth::{
-        Authorization, Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
-        Principal, Proof, Secret, Session, SessionView,
-    },
-    catalog::Refused,
-    port::BoxFuture,
-};
 
 use super::{
-    PasswordError, People,
+    UserService,
     directory::{Pass, Proven, Visit, hashed, hex},
+    gatekeeper::{
+        Authorization, Callback, Denied, Gatekeeper, LinkLogin, Login, NewSession, PasswordChange,
+        Secret, Session, SessionView,
+    },
     new_secret,
+    password_checks::PasswordError,
+};
+use crate::{
+    access::{Principal, Proof},
+    catalog::Refused,
 };
 
 /// Age at which a session gets another secret.
@@ -41,7 +43,7 @@ const AGENT_CHARACTERS_MAX: usize = 200;
 /// How long to wait when too many passwords are being checked.
 const BUSY_FOR: Duration = Duration::from_secs(1);
 
-impl Gatekeeper for People {
+impl Gatekeeper for UserService {
     fn local(&self) -> Principal {
         self.local.clone()
     }
@@ -242,7 +244,7 @@ impl Gatekeeper for People {
     }
 }
 
-impl People {
+impl UserService {
     /// A token that is shown, or whose stream is open.
     fn uses(&self, pass: &Pass) -> Result<Principal, Denied> {
         let principal = self.in_time(&pass.principal, pass.expires_at)?;

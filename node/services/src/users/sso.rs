@@ -6,18 +6,16 @@ use umbel_core::{
     catalog::{Kind, Name, Rejected, Verb},
     json::{Json, Members, write_value},
 };
-use umbel_http::{
-    auth::{Callback, Denied, NewSession},
-    catalog::Refused,
-};
 
 use super::{
-    People,
-    gatekeeper::change,
+    UserService,
+    gatekeeper::{Callback, Denied, NewSession},
     oidc::{Oidc, Person},
+    sessions::change,
 };
+use crate::catalog::Refused;
 
-impl People {
+impl UserService {
     pub(super) fn provider(&self) -> Result<&Oidc, Denied> {
         self.oidc.as_ref().ok_or(Denied::NoProvider)
     }

@@ -14,9 +14,13 @@ use umbel_core::{
     cluster,
     time::{Tick, Timestamp},
 };
-use umbel_http::auth::{Denied, Gatekeeper as _, Login, NewSession, PasswordChange, Secret};
 
-use super::*;
+use super::{
+    bootstrap::FirstUser,
+    gatekeeper::{Denied, Gatekeeper as _, Login, NewSession, PasswordChange, Secret},
+    *,
+};
+use crate::{certificates::Signers, identity::Authorities};
 
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -106,7 +110,7 @@ impl Shelf {
 struct House {
     shelf: Arc<Shelf>,
     clock: Arc<Told>,
-    people: Arc<People>,
+    people: Arc<UserService>,
     key: String,
 }
 
@@ -124,7 +128,7 @@ impl House {
             clock: Arc::clone(&clock),
         });
         let (checks, key) = (PasswordChecks::new().unwrap(), new_secret(Purpose::Machine));
-        let people = People::start(
+        let people = UserService::start(
             Arc::clone(&shelf) as Arc<dyn Records>,
             Arc::new(checks),
             Arc::clone(&clock) as Arc<dyn Clock>,
@@ -380,7 +384,7 @@ async fn the_last_use_of_tokens_is_noted_together_and_once_an_hour() {
             .change(Kind::User, "anna", Verb::Merge(change))
             .await
             .unwrap();
-        since = uses::note(house.shelf.as_ref(), directory, since).await;
+        since = token_usage::note(house.shelf.as_ref(), directory, since).await;
     }
     let noted = |minutes: u64| {
         let at = NOW + Duration::from_mins(minutes);
@@ -529,10 +533,10 @@ async fn a_new_cluster_takes_over_the_authority_of_its_machine_beside_that_of_a_
     house.shelf.decide(&brought).unwrap();
     let folder = tempfile::tempdir().unwrap();
     umbel_pki::Authority::create(folder.path(), "ours", NOW).unwrap();
-    let signers = crate::authorities::Signers::new(
+    let signers = Signers::new(
         Arc::clone(&house.shelf) as Arc<dyn Vault>,
         Arc::clone(&house.clock) as Arc<dyn Clock>,
-        crate::identity::Authorities::default(),
+        Authorities::default(),
     );
     for _ in 0..2 {
         signers.take_over(&folder.path().join("ca.pem")).await;

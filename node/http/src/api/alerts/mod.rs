@@ -16,6 +16,7 @@ use umbel_core::{
     catalog::{Change, Conditions, Kind, Name, Tags, Verb, members},
     time::{Timestamp, parse_span},
 };
+use umbel_services::access::{Principal, Scope};
 
 use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
 use super::{
@@ -28,8 +29,6 @@ use super::{
 };
 use crate::{
     audit,
-    auth::{Principal, Scope},
-    catalog,
     problem::{Kind as Trouble, Problem},
 };
 
@@ -108,7 +107,8 @@ async fn list(
     };
     let limit = parameters.limit()?;
     let mut page = context
-        .backend
+        .services
+        .fleet
         .alerts()?
         .list(listing)
         .await
@@ -169,7 +169,7 @@ async fn acknowledge(
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
     let before = to_change(&context, &scope, alert).await?;
     let comment = said.comment.filter(|comment| !comment.trim().is_empty());
-    let store = context.backend.alerts()?;
+    let store = context.services.fleet.alerts()?;
     let done = store.acknowledge(alert, principal.name.to_string(), comment.clone());
     let done = done.await.map_err(unserved)?;
     let done = done.map_err(|why| Problem::new(Trouble::Conflict).with_detail(why.to_string()))?;
@@ -209,7 +209,7 @@ async fn silence(
         )
     })?;
     let mut alert = to_change(&context, &scope, id).await?;
-    let end = (context.backend.shared_now() + duration)
+    let end = (context.services.clock.shared() + duration)
         .millis()
         .next_multiple_of(1000);
     let spec = json!({
@@ -225,7 +225,7 @@ async fn silence(
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    let changed = context.backend.catalog().change(change).await;
+    let changed = context.services.catalog.change(change).await;
     changed.map_err(|refused| problem(refused, &Conditions::default()))?;
     for _ in 0..LOOKS.1 {
         if !matches!(
@@ -288,9 +288,9 @@ async fn unsilence(
         },
         by: principal.name.to_string(),
     };
-    match context.backend.catalog().change(change).await {
+    match context.services.catalog.change(change).await {
         Ok(_) => Ok(StatusCode::NO_CONTENT),
-        Err(catalog::Refused::Rejected(_)) => Err(conflict(
+        Err(umbel_services::catalog::Refused::Rejected(_)) => Err(conflict(
             "another request changed the silence: read it again".to_owned(),
         )),
         Err(refused) => Err(problem(refused, &Conditions::default())),
@@ -333,7 +333,8 @@ async fn deliveries(
     };
     let limit = parameters.limit()?;
     let mut page = context
-        .backend
+        .services
+        .fleet
         .alerts()?
         .deliveries(listing)
         .await
@@ -362,10 +363,7 @@ async fn test(
     State(context): State<Context>,
     Segments(ResourcePath { name }): Segments<ResourcePath>,
 ) -> Result<Json<Delivery>, Problem> {
-    let service = context
-        .backend
-        .alert_service()
-        .ok_or(Refused::Unavailable)?;
+    let service = &context.services.alerts;
     let tested = service.test(&name).await;
     let tested = tested.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
     Ok(Json(tested.into()))
@@ -422,7 +420,8 @@ async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert,
         ..within(scope)?
     };
     let mut page = context
-        .backend
+        .services
+        .fleet
         .alerts()?
         .list(listing)
         .await

@@ -3,9 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::alert;
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// An alert: one problem that needs attention.
 #[derive(Debug, Serialize, ToSchema)]

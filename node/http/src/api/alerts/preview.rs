@@ -3,12 +3,12 @@
 use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use umbel_actors::Refused;
 use umbel_core::{
     access::{self, Area, Reach},
     alert::{Finding, Level, Rule},
     catalog::{Change, Conditions, Decision, Kind, Name, Verb, decide},
 };
+use umbel_services::access::{Grantor, Principal};
 use utoipa::ToSchema;
 
 use super::model::AlertRuleSpec;
@@ -20,7 +20,6 @@ use crate::{
         openapi::problems::OnChange,
     },
     audit,
-    auth::Principal,
     problem::{Kind as ProblemKind, Problem},
 };
 
@@ -114,10 +113,7 @@ pub(crate) async fn preview(
         return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
     }
     let rule = validate(&context, &principal, request).await?;
-    let service = context
-        .backend
-        .alert_service()
-        .ok_or(Refused::Unavailable)?;
+    let service = &context.services.alerts;
     let preview = service.preview(rule).await?;
     let mut findings = preview.evaluation.findings;
     findings.sort_by_key(|one| one.level != Level::Breached);
@@ -150,18 +146,17 @@ async fn validate(
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    let backend = context.backend.as_ref();
-    crate::grants::Grantor::new(backend, &principal.rights)
-        .check(access::Grant::Change(&change))?;
+    let services = &context.services;
+    Grantor::new(services, &principal.rights).check(access::Grant::Change(&change))?;
     let refused = |why| problem(why, &Conditions::default());
-    let change = backend
-        .catalog()
+    let change = services
+        .catalog
         .prepare(change)
         .await
         .map_err(refused)?
         .change;
     let rule = read(context, |catalog| {
-        decide(catalog, &change, 0, backend.now()).map(|decision| match decision {
+        decide(catalog, &change, 0, services.clock.wall()).map(|decision| match decision {
             Decision::Put(resource) => Rule::of(&change.name, &resource),
             Decision::Keep(_) | Decision::Delete => {
                 Rule::of(&change.name, catalog.get(change.kind, &change.name)?)

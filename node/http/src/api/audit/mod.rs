@@ -20,6 +20,11 @@ use umbel_core::{
     ids::ShardId,
     time::Timestamp,
 };
+use umbel_services::{
+    Services,
+    access::{Permit, Principal},
+    time::Moment,
+};
 
 use self::model::{AuditEntries, AuditEntry};
 use super::{
@@ -27,10 +32,7 @@ use super::{
     input::{Paging, Parameters},
     openapi::problems::Always,
 };
-use crate::{
-    audit::singular, auth::Principal, limits::PAGE_MAX, port::Backend, problem::Problem,
-    server::quota::Permit, time::Moment,
-};
+use crate::{audit::singular, limits::PAGE_MAX, problem::Problem};
 
 /// One JSON document a line.
 const NDJSON: &str = "application/x-ndjson";
@@ -115,7 +117,10 @@ pub(super) async fn page(
     };
     for _ in 0..LOOKS {
         let left = limit - page.entries.len();
-        let more = context.backend.audit_log(filter.clone(), page.next, left);
+        let more = context
+            .services
+            .fleet
+            .audit_log(filter.clone(), page.next, left);
         let more = more.await?;
         page.entries.extend(more.entries);
         page.missing = more.missing;
@@ -166,7 +171,7 @@ fn export(
     limit: Option<usize>,
 ) -> Result<Response, Problem> {
     let export = Export {
-        backend: Arc::clone(&context.backend),
+        services: Arc::clone(&context.services),
         filter,
         before,
         is_at_end: false,
@@ -180,7 +185,7 @@ fn export(
 }
 
 struct Export {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     filter: Filter,
     /// Before which entry the next page begins.
     before: Option<Stamp>,
@@ -201,7 +206,8 @@ impl Export {
             }
             let limit = export.left.min(PAGE_MAX);
             let page = export
-                .backend
+                .services
+                .fleet
                 .audit_log(export.filter.clone(), export.before, limit);
             let page = page.await.inspect_err(|error| {
                 tracing::warn!(%error, "audit log export failed");

@@ -3,13 +3,12 @@
 use serde::Serialize;
 use serde_json::value::RawValue;
 use umbel_core::audit::{self, Entry};
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// A page of the audit log, newest first.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct AuditEntries {
+pub(super) struct AuditEntries {
     /// The entries.
     pub items: Vec<AuditEntry>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -23,7 +22,7 @@ pub struct AuditEntries {
 
 /// A change made by one request, or a denied request.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct AuditEntry {
+pub(super) struct AuditEntry {
     /// The unique ID of the entry.
     pub id: String,
     /// The time of the request, by the clock of the node that received it.

@@ -17,6 +17,12 @@ use umbel_core::{
     event::{Confidence, Event, EventId, Filter},
     time::Timestamp,
 };
+use umbel_services::{
+    access::Scope,
+    cameras::{RECORDING_FILE, UPLOADED_AS},
+    events::EventService,
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::media;
@@ -28,11 +34,7 @@ use crate::{
         openapi::problems::{Always, OnChange},
     },
     audit::Change,
-    auth::Scope,
-    camera_port::{RECORDING_FILE, UPLOADED_AS},
-    events::Events,
     problem::Problem,
-    time::Moment,
 };
 
 const LIMIT_DEFAULT: usize = 50;
@@ -128,7 +130,7 @@ pub(super) async fn list(
         "cursor",
     ];
     parameters.only(&single, &[])?;
-    let (backend, said) = (&context.backend, |name| {
+    let (services, said) = (&context.services, |name| {
         parameters.one(name).filter(|text| !text.is_empty())
     });
     let invalid = |name: &str| {
@@ -148,8 +150,8 @@ pub(super) async fn list(
             .transpose()
             .map_err(|_no_id| invalid("event_id"))?,
         kind: said("activity_type").map(str::to_owned),
-        since: time(&parameters, "from", backend.now())?,
-        until: time(&parameters, "to", backend.now())?,
+        since: time(&parameters, "from", services.clock.wall())?,
+        until: time(&parameters, "to", services.clock.wall())?,
         devices: super::cameras(&scope).query,
         person: None,
     };
@@ -157,9 +159,13 @@ pub(super) async fn list(
         .one("limit")
         .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
     let before = parameters.after(|key| key.parse().ok())?;
-    let page = backend.event_store()?.list(filter, before, limit).await?;
+    let page = services
+        .fleet
+        .event_store()?
+        .list(filter, before, limit)
+        .await?;
     let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
-    let asked: Vec<_> = ids.iter().map(|id| backend.device(id)).collect();
+    let asked: Vec<_> = ids.iter().map(|id| services.devices.get(id)).collect();
     let devices: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
     let names = devices.iter().flatten().map(|one| {
         (
@@ -290,8 +296,9 @@ pub(super) async fn cleanup(
         ));
     }
     let until = context
-        .backend
-        .now()
+        .services
+        .clock
+        .wall()
         .millis()
         .saturating_sub(u64::from(days) * 86_400_000);
     let until = Timestamp::from_millis(until);
@@ -300,7 +307,7 @@ pub(super) async fn cleanup(
         devices: super::cameras(&scope).query,
         ..Filter::default()
     };
-    let events = Events::of(context.backend.as_ref())?;
+    let events = EventService::of(&context.services)?;
     // A camera whose clock is behind would lose today's recordings.
     let is_old = move |event: &Event| event.received_at < until;
     let deleted = events.store.delete_where(filter, is_old, dry_run).await?;

@@ -17,6 +17,7 @@ use umbel_core::{
     device::Presence,
     json::{Json as Member, Members},
 };
+use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
 
 use super::list::shadow;
@@ -28,7 +29,6 @@ use crate::{
         openapi::problems::{OnChange, OnOne},
     },
     audit::{About, Change},
-    auth::{Principal, Scope},
     problem::{Kind, Problem},
 };
 
@@ -104,7 +104,7 @@ async fn after_last_report(context: &Context, id: &str) {
     let Some(id) = camera::id(id) else { return };
     let shadow = shadow(context, &id).await.unwrap_or_default();
     let reported = shadow.pointer("/metadata/reported/mode/timestamp");
-    let now = context.backend.now();
+    let now = context.services.clock.wall();
     if reported.and_then(Value::as_u64) == Some(now.seconds()) {
         sleep(Duration::from_millis(1000 - now.millis() % 1000)).await;
     }
@@ -202,7 +202,8 @@ async fn order(
     let camera = super::camera(context, scope, &id).await.map_err(ours)?;
     let ordered = async {
         context
-            .backend
+            .services
+            .fleet
             .executions()?
             .order(&id, command, parameters, &principal.name)
             .await

@@ -15,11 +15,11 @@ use umbel_core::{
     shadow::{Origin, Reply, Request, ShadowKind, Verb},
     time::Timestamp,
 };
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use crate::{
     api::{Context, input::Parameters, openapi::problems::Always},
-    auth::Scope,
     limits::PAGE_MAX,
     problem::Problem,
 };
@@ -78,9 +78,10 @@ pub(super) async fn list(
     let limit = parameters
         .one("limit")
         .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
-    let backend = &context.backend;
-    let mut page = backend
-        .devices(super::cameras(&scope), after, limit)
+    let services = &context.services;
+    let mut page = services
+        .devices
+        .list(super::cameras(&scope), after, limit)
         .await?;
     page.devices.retain(|device| scope.has(device));
     let ids: Vec<_> = page
@@ -91,8 +92,12 @@ pub(super) async fn list(
     let mut cameras = Vec::with_capacity(ids.len());
     if !ids.is_empty() {
         let day = Duration::from_hours(24).as_secs() * 1000;
-        let since = Timestamp::from_millis(backend.now().millis().saturating_sub(day));
-        let counts = backend.event_store()?.counts(ids.clone(), since).await?;
+        let since = Timestamp::from_millis(services.clock.wall().millis().saturating_sub(day));
+        let counts = services
+            .fleet
+            .event_store()?
+            .counts(ids.clone(), since)
+            .await?;
         let asked: Vec<_> = ids.iter().map(|id| shadow(&context, id)).collect();
         let shadows: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
         for ((device, id), shadow) in page.devices.iter().zip(&ids).zip(&shadows) {
@@ -114,7 +119,7 @@ pub(super) async fn shadow(context: &Context, id: &DeviceId) -> Result<Value, Pr
         payload: Bytes::new(),
         origin: Origin::Http,
     };
-    Ok(match context.backend.shadow(id, request).await? {
+    Ok(match context.services.devices.shadow(id, request).await? {
         Reply::Accepted(body) => serde_json::from_slice(&body).unwrap_or_default(),
         Reply::Rejected(_) => Value::Null,
     })

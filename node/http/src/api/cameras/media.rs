@@ -11,15 +11,15 @@ use umbel_core::{
     event::{Event, EventId, Filter},
     json::shown,
 };
+use umbel_services::{access::Scope, events::EventService};
 
 use crate::{
     api::{
         Context,
+        events::download,
         input::{Parameters, Segments},
         openapi::problems::OnOne,
     },
-    auth::Scope,
-    events::Events,
     problem::Problem,
     server::layers,
 };
@@ -83,7 +83,10 @@ async fn find(
     parameters.only(&["camera_id"], &[])?;
     let missing = || Problem::not_found(what, &shown(id));
     let id = EventId::parse(id).map_err(|_no_id| missing())?;
-    let (store, devices) = (context.backend.event_store()?, super::cameras(scope).query);
+    let (store, devices) = (
+        context.services.fleet.event_store()?,
+        super::cameras(scope).query,
+    );
     let found = if let Some(camera) = parameters.one("camera_id") {
         let filter = Filter {
             device: Some(super::id(camera)?),
@@ -106,9 +109,7 @@ async fn respond(
 ) -> Result<Response, Problem> {
     let attachment = event.known.attachments.get(name);
     let attachment = attachment.ok_or_else(|| Problem::not_found("file", &shown(name)))?;
-    Events::of(context.backend.as_ref())?
-        .respond(attachment, headers)
-        .await
+    download::respond(&EventService::of(&context.services)?, attachment, headers).await
 }
 
 /// Get the thumbnail of a camera event.

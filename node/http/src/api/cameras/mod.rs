@@ -8,12 +8,13 @@ mod media;
 
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{camera, ids::DeviceId, query::Query};
+use umbel_services::access::Scope;
 
 use super::{
     Context,
     routes::{Route, routes},
 };
-use crate::{auth::Scope, problem::Problem};
+use crate::problem::Problem;
 
 /// How its paths begin.
 const PATHS: [&str; 5] = ["cameras", "events", "control/", "media/", "admin/"];
@@ -55,7 +56,7 @@ fn id(said: &str) -> Result<DeviceId, Problem> {
 
 /// A camera that a right leaves out looks the same as one that is not there.
 async fn camera(context: &Context, scope: &Scope, id: &DeviceId) -> Result<DeviceView, Problem> {
-    let device = context.backend.device(id).await?;
+    let device = context.services.devices.get(id).await?;
     let camera = device.filter(|one| scope.has(one) && camera::is_camera(&one.record.attributes));
     camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
 }

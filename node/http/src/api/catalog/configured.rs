@@ -1,15 +1,15 @@
 //! What the configuration of this node defines beside the catalog, or in its place.
 
 use umbel_core::catalog::{Kind, Name};
+use umbel_services::catalog::Configured;
 
 use super::{
     super::Context,
     model::{AnyResource, FromFile, Place},
 };
-use crate::catalog::Configured;
 
 fn all(context: &Context, kind: Kind) -> impl Iterator<Item = &Configured> {
-    let all = context.backend.catalog().configured();
+    let all = context.services.catalog.configured();
     all.iter().filter(move |one| one.kind == kind)
 }
 

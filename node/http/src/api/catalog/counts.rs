@@ -6,9 +6,9 @@ use umbel_core::{
     access::Verb,
     catalog::{Kind, Name},
 };
+use umbel_services::access::Scope;
 
 use super::{super::Context, model::AnyResource};
-use crate::auth::Scope;
 
 /// How long sites wait for their numbers. They are shown without them while a shard has no owner.
 const WITHIN: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ pub(super) async fn add(
     resources: &mut [AnyResource],
 ) {
     if kind == Kind::Token {
-        let catalog = context.backend.catalog();
+        let catalog = &context.services.catalog;
         for token in resources.iter_mut() {
             let last_use = Name::parse(&token.name).ok();
             let last_use = last_use.and_then(|name| catalog.last_use(&name));
@@ -32,7 +32,7 @@ pub(super) async fn add(
         return;
     }
     let sites = resources.iter().map(|site| site.name.clone()).collect();
-    let counting = context.backend.devices_at(sites);
+    let counting = context.services.fleet.devices_at(sites);
     if let Ok(Ok(counts)) = tokio::time::timeout(WITHIN, counting).await {
         for (site, count) in resources.iter_mut().zip(counts) {
             // The count would include devices outside the scope.

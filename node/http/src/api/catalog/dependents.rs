@@ -52,7 +52,7 @@ pub(super) async fn in_shards(
     {
         of_certificates.issuer = Some(issuer);
         of_certificates.statuses = vec![Status::Active];
-        of_certificates.ends_from = Some(context.backend.now());
+        of_certificates.ends_from = Some(context.services.clock.wall());
     } else {
         return Ok(Vec::new());
     }
@@ -70,7 +70,7 @@ async fn policy_holders(context: &Context, group: &Name) -> Result<Vec<Dependent
         return Ok(Vec::new());
     }
     let query = Query::parse(&format!("group:\"{group}\""))
-        .and_then(|query| context.backend.catalog().asked(&query))
+        .and_then(|query| context.services.catalog.asked(&query))
         .map_err(|error| Problem::new(Trouble::Internal).with_detail(error.to_string()))?;
     let filter = DeviceFilter {
         query: Some(query),
@@ -88,8 +88,9 @@ async fn devices(
     let mut after = None;
     loop {
         let page = context
-            .backend
-            .devices(filter.clone(), after, DEPENDENTS_MAX);
+            .services
+            .devices
+            .list(filter.clone(), after, DEPENDENTS_MAX);
         let mut page = page.await?;
         if let Some(group) = group {
             page.devices
@@ -108,8 +109,8 @@ async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent
     let mut after = None;
     loop {
         let page = context
-            .backend
-            .certificates()
+            .services
+            .certificates
             .list(filter.clone(), after, DEPENDENTS_MAX);
         let page = page.await?;
         if !page.certificates.is_empty() || page.next.is_none() {

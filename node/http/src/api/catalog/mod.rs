@@ -23,9 +23,12 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
+use umbel_services::{
+    access::{Scope, visibility},
+    catalog::Refused,
+};
 
-pub(super) use kinds::routes;
-
+pub(super) use self::kinds::routes;
 use self::{
     input::{Definition, conditions},
     model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
@@ -37,11 +40,8 @@ use super::{
     openapi::problems::{OnDevice, OnWrite},
 };
 use crate::{
-    auth::Scope,
-    catalog::Refused,
     etag::{self, Preconditions},
     problem::{Kind as Trouble, Problem},
-    visibility,
 };
 
 /// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
@@ -99,8 +99,8 @@ async fn list(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
-    let backend = context.backend.as_ref();
-    let hidden = visibility::hidden(backend, &scope, kind).await?;
+    let services = &context.services;
+    let hidden = visibility::hidden(services, &scope, kind).await?;
     let (found, is_more) = read(&context, |catalog| {
         let mut found: Vec<(Name, Arc<Resource>)> = Vec::new();
         let mut bytes = 0;
@@ -120,7 +120,7 @@ async fn list(
     let last = last.map(|(name, _)| name.as_str());
     let mut items = Vec::with_capacity(found.len());
     for (name, resource) in &found {
-        let resource = visibility::redacted(backend, &scope, kind, Arc::clone(resource)).await;
+        let resource = visibility::redacted(services, &scope, kind, Arc::clone(resource)).await;
         items.push(AnyResource::new(kind, name, &resource));
     }
     counts::add(&context, &scope, kind, &mut items).await;
@@ -316,7 +316,7 @@ async fn revisions(
     let current = current.ok_or_else(|| unknown(kind, &name))?;
     let current = visible(&context, &scope, (kind, &name), current).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
-    let older = context.backend.catalog().older(kind, &name);
+    let older = context.services.catalog.older(kind, &name);
     let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
     // A change may have come between the two.
     let older = older.into_iter().flatten();
@@ -336,12 +336,12 @@ async fn visible(
     (kind, name): (Kind, &Name),
     resource: Arc<Resource>,
 ) -> Result<Option<Arc<Resource>>, Problem> {
-    let backend = context.backend.as_ref();
-    if !visibility::is_visible(backend, scope, (kind, name), &resource).await? {
+    let services = &context.services;
+    if !visibility::is_visible(services, scope, (kind, name), &resource).await? {
         return Ok(None);
     }
     Ok(Some(
-        visibility::redacted(backend, scope, kind, resource).await,
+        visibility::redacted(services, scope, kind, resource).await,
     ))
 }
 
@@ -357,7 +357,7 @@ fn made(
     if let Some(current) = current.filter(|current| is_it(current)) {
         return Ok(current);
     }
-    let older = context.backend.catalog().older(kind, name);
+    let older = context.services.catalog.older(kind, name);
     let older = older.ok().flatten().unwrap_or_default();
     let found = older.into_iter().find(is_it).map(Arc::new);
     found.ok_or_else(|| {
@@ -368,7 +368,7 @@ fn made(
 
 pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
     let (mut read, mut found) = (Some(read), None);
-    context.backend.catalog().read(&mut |catalog| {
+    context.services.catalog.read(|catalog| {
         found = read.take().map(|read| read(catalog));
     });
     found.expect("a catalog is shown whenever it is asked for")

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::catalog::{Kind, Name, Resource};
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// A resource.
 #[derive(Debug, Serialize, ToSchema)]

@@ -12,6 +12,12 @@ use umbel_core::{
     access::{Grant, Rights},
     catalog::{Change, Conditions, Decision, Kind, Name, Outcome, Rejected, Verb, decide},
 };
+use umbel_services::{
+    access::{Grantor, Principal},
+    catalog::Prepared,
+    certificates::{Refused, policies},
+    devices::registry_events::change_catalog,
+};
 
 use super::{
     Definition, ResourcePath, conditions, dependents, made, model::AnyResource, problem, read,
@@ -22,13 +28,7 @@ use crate::{
         input::{Parameters, Segments},
         rollouts::count_targets,
     },
-    auth::Principal,
-    aws::registry_events::change_catalog,
-    catalog::Prepared,
-    certificates::Refused,
     etag,
-    grants::Grantor,
-    policies,
     problem::{Kind as Trouble, Problem},
 };
 
@@ -91,7 +91,7 @@ impl Asked {
         let conflict = |found| dependents::conflict((kind, &name), found, rights.as_deref());
         let in_shards = dependents::in_shards(context, kind, &name).await?;
         if !in_shards.is_empty() {
-            let now = context.backend.now();
+            let now = context.services.clock.wall();
             let resources = read(context, |catalog| catalog.dependents(kind, &name, now));
             return Err(conflict(
                 [dependents::of_resources(resources), in_shards].concat(),
@@ -116,11 +116,11 @@ impl Asked {
         policy: Name,
         conditions: Conditions,
     ) -> Result<Response, Problem> {
-        let backend = context.backend.as_ref();
+        let services = &context.services;
         let holder = if self.is_trial {
-            policies::holder(backend, &policy).await?
+            policies::holder(services, &policy).await?
         } else {
-            let gone = policies::delete(backend, &policy, conditions.clone(), &self.by).await;
+            let gone = policies::delete(services, &policy, conditions.clone(), &self.by).await;
             gone.map_err(|why| {
                 if let Refused::List(why) = why {
                     return problem(why, &conditions);
@@ -161,9 +161,9 @@ pub(super) struct Wish {
 
 impl Wish {
     pub(super) async fn carry_out(self, context: &Context) -> Result<Response, Problem> {
-        let catalog = context.backend.catalog();
+        let catalog = &context.services.catalog;
         if let Some(rights) = &self.rights {
-            Grantor::new(context.backend.as_ref(), rights).check(Grant::Change(&self.change))?;
+            Grantor::new(&context.services, rights).check(Grant::Change(&self.change))?;
         }
         let (kind, name) = (self.change.kind, self.change.name.clone());
         let conditions = self.change.conditions.clone();
@@ -174,7 +174,7 @@ impl Wish {
             let tried = tried(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
-        let changed = change_catalog(context.backend.as_ref(), change).await;
+        let changed = change_catalog(&context.services, change).await;
         let outcome = changed.map_err(|refused| problem(refused, &conditions))?;
         let status = match outcome {
             Outcome::Deleted(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
@@ -191,7 +191,7 @@ impl Wish {
 
 /// What a change would come to, as far as this node knows.
 async fn tried(context: &Context, change: &Change) -> Result<Response, Rejected> {
-    let (kind, name, now) = (change.kind, &change.name, context.backend.now());
+    let (kind, name, now) = (change.kind, &change.name, context.services.clock.wall());
     let (current, decided) = read(context, |catalog| {
         let current = catalog.get(kind, name).cloned();
         // Later than what there is; nobody has been given this number.

@@ -8,15 +8,14 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::catalog::Name;
 use umbel_pki::revocation_list_pem;
+use umbel_services::certificates::Unsigned;
 
 use crate::{
     api::{
         Context,
         input::{Parameters, Segments},
         openapi::problems::OnOne,
-        provisioning::signers,
     },
-    enrolment::Unsigned,
     problem::{Kind, Problem},
 };
 
@@ -68,9 +67,7 @@ pub(crate) async fn get(
         },
     };
     let name = Name::parse(&name).map_err(|_no_name| Problem::not_found("authority", &name))?;
-    let list = signers(context.backend.as_ref())?
-        .revocation_list(&name)
-        .await;
+    let list = context.services.issuer.revocation_list(&name).await;
     if let Err(Unsigned::Nobody(why)) = list {
         return Err(Problem::new(Kind::NotFound).with_detail(why));
     }

@@ -6,6 +6,7 @@ use umbel_core::{
     json::Json as Value,
     time::Timestamp,
 };
+use umbel_services::time::Moment;
 
 use super::{
     model::{Certificates, CertificatesChanged, DeviceRevocation, short},
@@ -20,7 +21,6 @@ use crate::{
         openapi::problems::{OnChange, OnOne},
     },
     problem::Problem,
-    time::Moment,
 };
 
 /// List the registered certificates of a device.
@@ -47,7 +47,7 @@ pub(crate) async fn list(
         ..Filter::default()
     };
     let after = parameters.after(|key| key.parse().ok())?;
-    let certificates = context.backend.certificates();
+    let certificates = &context.services.certificates;
     let page = certificates
         .list(filter, after, parameters.limit()?)
         .await?;
@@ -80,14 +80,14 @@ pub(crate) async fn revoke(
     let until = until.as_deref().map(time).transpose()?;
     // Nobody knows when an unrecorded certificate expires.
     let until = until.or_else(|| block.then_some(UNKNOWN_END));
-    if until.is_some_and(|until| until <= context.backend.now()) {
+    if until.is_some_and(|until| until <= context.services.clock.wall()) {
         return Err(Problem::invalid(
             "#/until",
             "out-of-range",
             "`until` is in the past",
         ));
     }
-    let certificates = context.backend.certificates();
+    let certificates = &context.services.certificates;
     let changed = certificates.revoke_device(id, until).await?;
     let until = until.map(|until| ("until".into(), Value::Text(until.rfc3339().into())));
     Ok(told(changed, until.into_iter().collect()))
@@ -110,7 +110,7 @@ pub(crate) async fn readmit(
     Segments(DevicePath { id }): Segments<DevicePath>,
     Shape(Plain {}): Shape<Plain>,
 ) -> Result<StatusCode, Problem> {
-    context.backend.certificates().readmit_device(id).await?;
+    context.services.certificates.readmit_device(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

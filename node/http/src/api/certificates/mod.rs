@@ -19,6 +19,11 @@ use umbel_core::{
     ids::DeviceId,
     json::{Json as Value, Members},
 };
+use umbel_services::{
+    access::{Grantor, Principal, Scope},
+    certificates::{Changed, Refused},
+    time::Moment,
+};
 
 use self::model::{
     Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate, short,
@@ -33,10 +38,7 @@ use super::{
 };
 use crate::{
     audit::{About, Change},
-    auth::Scope,
-    certificates::{Changed, Refused},
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 const CERTIFICATE: &str = "certificate";
@@ -107,7 +109,7 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     let filter = filter(&parameters, &["limit", "cursor"])?;
     let after = parameters.after(|key| key.parse().ok())?;
-    let certificates = context.backend.certificates();
+    let certificates = &context.services.certificates;
     let page = certificates
         .list(filter, after, parameters.limit()?)
         .await?;
@@ -138,8 +140,8 @@ pub(super) async fn expiry(
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let ends = context
-        .backend
-        .certificates()
+        .services
+        .certificates
         .ends(filter(&parameters, &[])?);
     let ends = ends.await?.into_iter();
     let months = ends
@@ -178,11 +180,11 @@ pub(super) async fn get(
 )]
 pub(super) async fn register(
     State(context): State<Context>,
-    Extension(caller): Extension<crate::auth::Principal>,
+    Extension(caller): Extension<Principal>,
     scope: Scope,
     Shape(wanted): Shape<NewCertificate>,
 ) -> Result<Response, Problem> {
-    let certificates = context.backend.certificates();
+    let certificates = &context.services.certificates;
     let read = certificates.read(&wanted.pem)?;
     let own = read.device.clone();
     let status = match &wanted.status {
@@ -221,7 +223,7 @@ pub(super) async fn register(
         let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let grantor = crate::grants::Grantor::new(context.backend.as_ref(), &caller.rights);
+    let grantor = Grantor::new(&context.services, &caller.rights);
     grantor.common_name(&wanted.common_name)?;
     // A certificate that names its device authenticates that device without a record.
     let assigned = wanted
@@ -319,7 +321,7 @@ pub(super) async fn delete(
     Segments(path): Segments<CertificatePath>,
 ) -> Result<Response, Problem> {
     let known = known(&context, &scope, &path).await?;
-    context.backend.certificates().delete(known.id).await?;
+    context.services.certificates.delete(known.id).await?;
     let change = Change::deleted(&said(&known));
     Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
 }
@@ -335,11 +337,7 @@ async fn set_status(
     if !scope.is_whole() {
         known(context, scope, path).await?;
     }
-    let changed = context
-        .backend
-        .certificates()
-        .set_status(id, status)
-        .await?;
+    let changed = context.services.certificates.set_status(id, status).await?;
     let status = ("status".into(), Value::Text(status.word().into()));
     Ok(told(changed, Members::from_iter([status])))
 }
@@ -388,8 +386,8 @@ async fn reached(context: &Context, scope: &Scope, all: Vec<Certificate>) -> Vec
         .into_iter()
         .map(|one| (device(&one).map_or_else(String::new, String::from), one))
         .collect();
-    let backend = context.backend.as_ref();
-    let reached = scope.only(backend, named, |(device, _)| device).await;
+    let services = &context.services;
+    let reached = scope.only(services, named, |(device, _)| device).await;
     reached.into_iter().map(|(_, one)| one).collect()
 }
 
@@ -399,7 +397,7 @@ pub(super) async fn known(
     scope: &Scope,
     path: &CertificatePath,
 ) -> Result<Certificate, Problem> {
-    let found = context.backend.certificates().get(path.id()?).await?;
+    let found = context.services.certificates.get(path.id()?).await?;
     let mut reached = reached(context, scope, found.into_iter().collect()).await;
     reached
         .pop()

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{certificate, ids::ClientId};
+use umbel_services::{certificates::Changed, time::Moment};
 use utoipa::ToSchema;
-
-use crate::{certificates::Changed, time::Moment};
 
 /// A page of certificates.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Certificates {
+pub(super) struct Certificates {
     /// The certificates.
     pub items: Vec<Certificate>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -20,7 +19,7 @@ pub struct Certificates {
 
 /// The record of a certificate.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// The SHA-256 hash of the DER encoding.
     #[schema(pattern = "^[0-9a-f]{64}$")]
     pub id: String,
@@ -85,7 +84,7 @@ impl From<certificate::Certificate> for Certificate {
 /// A certificate to register.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewCertificate {
+pub(crate) struct NewCertificate {
     /// The certificate as PEM.
     #[schema(max_length = 4096)]
     pub pem: String,
@@ -106,7 +105,7 @@ pub struct NewCertificate {
 /// Options for revoking the certificates of a device.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct DeviceRevocation {
+pub(crate) struct DeviceRevocation {
     /// Until this time, reject all certificates issued for the device before now, including unregistered ones.
     #[serde(default)]
     #[schema(required = false, value_type = Option<Moment>)]
@@ -119,7 +118,7 @@ pub struct DeviceRevocation {
 
 /// The result of a certificate change.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct CertificatesChanged {
+pub(super) struct CertificatesChanged {
     /// The certificates after the change.
     pub certificates: Vec<Certificate>,
     /// The clients that used the certificates and were disconnected.
@@ -151,7 +150,7 @@ pub(crate) fn short(certificate: Certificate) -> Certificate {
 
 /// Certificate counts by month of expiry.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct CertificateEnds {
+pub(crate) struct CertificateEnds {
     /// Counts by month, such as `2027-03`. Months without an expiry are omitted.
     pub months: BTreeMap<String, u64>,
 }

@@ -7,14 +7,15 @@ use axum::{
 };
 use serde::Deserialize;
 use umbel_core::{access::Grant, catalog::Name};
+use umbel_services::{
+    access::{Grantor, Principal, Scope},
+    certificates::policies::{self, Changed},
+};
 
 use super::{CertificatePath, known, model::Certificate as Shown};
 use crate::{
     api::{Context, input::Segments, openapi::problems::OnWrite},
-    audit::About,
-    auth::{Principal, Scope},
-    grants::Grantor,
-    policies::{self, Changed},
+    audit::{About, policy_change},
     problem::Problem,
 };
 
@@ -48,8 +49,8 @@ pub(crate) async fn attach(
     Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let known = known(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(context.backend.as_ref(), &asker.rights).attachment(&known, &policy)?;
-    let changed = policies::attach(context.backend.as_ref(), known.id, &policy, &asker.name);
+    Grantor::new(&context.services, &asker.rights).attachment(&known, &policy)?;
+    let changed = policies::attach(&context.services, known.id, &policy, &asker.name);
     Ok(told(changed.await?))
 }
 
@@ -71,13 +72,13 @@ pub(crate) async fn detach(
     Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let known = known(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(context.backend.as_ref(), &asker.rights).check(Grant::Detach(&policy))?;
-    let changed = policies::detach(context.backend.as_ref(), known.id, &policy);
+    Grantor::new(&context.services, &asker.rights).check(Grant::Detach(&policy))?;
+    let changed = policies::detach(&context.services, known.id, &policy);
     Ok(told(changed.await?))
 }
 
 fn told(changed: Changed) -> Response {
-    let change = policies::said(&changed);
+    let change = policy_change(&changed);
     let (_, now) = changed;
     let about = now.device.clone().map(About);
     let mut answer = (Extension(change), Json(Shown::from(now))).into_response();

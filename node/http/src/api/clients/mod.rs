@@ -13,19 +13,19 @@ use umbel_core::{
     json::{Json as Value, Members},
 };
 use umbel_mqtt::broker::Kick;
+use umbel_services::{
+    Services,
+    access::Scope,
+    clients::{Client, ClientPage},
+};
 
-use self::model::{Client, Clients, Subscriptions};
+use self::model::{Clients, Subscriptions};
 use super::{
     Context,
     input::{ClientPath, Paging, Parameters, Segments},
     openapi::problems::{Always, OnOne},
 };
-use crate::{
-    audit::Change,
-    auth::Scope,
-    port::{Backend, ClientPage},
-    problem::Problem,
-};
+use crate::{audit::Change, problem::Problem};
 
 const CLIENT: &str = "connected client";
 
@@ -51,17 +51,17 @@ pub(super) async fn list(
 ) -> Result<Response, Problem> {
     parameters.only(&["prefix", "limit", "cursor"], &[])?;
     let after = parameters.after(|key| ClientId::parse(key).ok())?;
-    let (backend, limit) = (context.backend.as_ref(), parameters.limit()?);
+    let (services, limit) = (&context.services, parameters.limit()?);
     let prefix = parameters.text("prefix")?.unwrap_or_default();
     let mut page = match ClientId::parse(&prefix) {
         // With a device scope, the end of the pages would reveal the IDs of other clients.
-        Ok(prefix) if scope.is_whole() => seek(backend, &prefix, after, limit).await?,
-        Ok(_) | Err(_) => backend.clients(after, limit).await,
+        Ok(prefix) if scope.is_whole() => seek(services, &prefix, after, limit).await?,
+        Ok(_) | Err(_) => services.clients.list(after, limit).await,
     };
     page.clients.retain(|client| client.id.starts_with(&prefix));
     let next = page.next.as_ref().map(ClientId::as_str);
     let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
-    let items = scope.only(backend, page.clients, |client| &client.id);
+    let items = scope.only(services, page.clients, |client| &client.id);
     let items = items.await;
     Ok(parameters.page(next, |next| Clients {
         items,
@@ -72,19 +72,20 @@ pub(super) async fn list(
 
 /// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
 async fn seek(
-    backend: &dyn Backend,
+    services: &Services,
     prefix: &ClientId,
     after: Option<ClientId>,
     limit: usize,
 ) -> Result<ClientPage, Problem> {
     let is_first = after.is_none();
-    let mut page = backend
-        .clients(after.or_else(|| Some(prefix.clone())), limit)
+    let mut page = services
+        .clients
+        .list(after.or_else(|| Some(prefix.clone())), limit)
         .await;
     // The page starts after the prefix, which can be a client ID itself.
     if is_first
-        && backend.subscriptions(prefix).await.is_some()
-        && let Some(exact) = backend.client(prefix).await?
+        && services.clients.subscriptions(prefix).await.is_some()
+        && let Some(exact) = services.clients.get(prefix).await?
     {
         page.clients.insert(0, exact);
         if page.clients.len() > limit {
@@ -114,9 +115,9 @@ pub(super) async fn subscriptions(
     Segments(path): Segments<ClientPath>,
 ) -> Result<Json<Subscriptions>, Problem> {
     let id = path.client(CLIENT)?;
-    let Some(found) = context.backend.subscriptions(&id).await else {
+    let Some(found) = context.services.clients.subscriptions(&id).await else {
         // Fails if the session's shard is unavailable: the session may exist.
-        context.backend.client(&id).await?;
+        context.services.clients.get(&id).await?;
         return Err(Problem::not_found("MQTT session", id.as_str()));
     };
     Ok(Json(Subscriptions {
@@ -139,8 +140,9 @@ pub(super) async fn get(
 ) -> Result<Json<Client>, Problem> {
     let id = path.client(CLIENT)?;
     context
-        .backend
-        .client(&id)
+        .services
+        .clients
+        .get(&id)
         .await?
         .map(Json)
         .ok_or_else(|| unknown(&id))
@@ -173,7 +175,7 @@ pub(super) async fn kick(
         clean_session: parameters.flag("clean_session")?,
         prevent_will: parameters.flag("prevent_will")?,
     };
-    if context.backend.kick(&id, how).await {
+    if context.services.clients.kick(&id, how).await {
         let said = [
             ("clean_session", how.clean_session),
             ("prevent_will", how.prevent_will),

@@ -16,6 +16,10 @@ use axum::{
 };
 use serde::Deserialize;
 use umbel_core::json::Json as Value;
+use umbel_services::{
+    cluster::{Cluster, Denied, Nodes, Shards, Token},
+    users::Secret,
+};
 use utoipa::ToSchema;
 
 use super::{
@@ -26,8 +30,6 @@ use super::{
 };
 use crate::{
     audit::{Change, Streamed},
-    auth::Secret,
-    operator::{Cluster, Denied, Nodes, Shards, Token},
     problem::{Kind, Problem},
 };
 
@@ -117,7 +119,7 @@ const fn default_ttl() -> u64 {
     responses((status = 200, description = "The cluster", body = Cluster), Always)
 )]
 pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
-    Json(context.backend.operator().cluster().await)
+    Json(context.services.cluster.cluster().await)
 }
 
 /// List nodes.
@@ -131,7 +133,7 @@ pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
     responses((status = 200, description = "The nodes", body = Nodes), Always)
 )]
 pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
-    let mut items = context.backend.operator().nodes().await;
+    let mut items = context.services.cluster.nodes().await;
     items.sort_by_key(|node| (node.state, node.id));
     Json(Nodes { items })
 }
@@ -147,7 +149,7 @@ pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
     responses((status = 200, description = "The shards", body = Shards), Always)
 )]
 pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
-    let mut items = context.backend.operator().shards().await;
+    let mut items = context.services.cluster.shards().await;
     items.sort_by_key(|shard| (shard.state, shard.id));
     Json(Shards { items })
 }
@@ -192,7 +194,7 @@ pub(super) async fn undrain(
 }
 
 async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<StatusCode, Problem> {
-    let operator = context.backend.operator();
+    let operator = &context.services.cluster;
     operator.set_draining(node, draining).await?;
     tracing::info!(
         peer = node,
@@ -219,7 +221,7 @@ pub(super) async fn remove(
     Segments(NodePath { node }): Segments<NodePath>,
     Shape(Removal { force }): Shape<Removal>,
 ) -> Result<Changed, Problem> {
-    context.backend.operator().remove(node, force).await?;
+    context.services.cluster.remove(node, force).await?;
     tracing::info!(peer = node, force, "an operator removed a node");
     Ok(changed(Change::of("force", Value::Bool(force))))
 }
@@ -239,7 +241,7 @@ pub(super) async fn transfer(
     Segments(ShardPath { shard }): Segments<ShardPath>,
     Shape(Transfer { to }): Shape<Transfer>,
 ) -> Result<Changed, Problem> {
-    context.backend.operator().transfer(shard, to).await?;
+    context.services.cluster.transfer(shard, to).await?;
     Ok(changed(Change::of("to", Value::from(to))))
 }
 
@@ -263,7 +265,7 @@ pub(super) async fn create_token(
         return Err(Problem::invalid("#/ttl_seconds", "out-of-range", detail));
     }
     let ttl = Duration::from_secs(ttl_seconds);
-    let token = context.backend.operator().create_token(ttl).await?;
+    let token = context.services.cluster.create_token(ttl).await?;
     tracing::info!(ttl_seconds, "an operator created a join token");
     // How long it is good, and never what it is.
     let change = Change::of("ttl_seconds", Value::from(ttl_seconds));
@@ -286,7 +288,7 @@ pub(super) async fn rotate_gossip_key(
     State(context): State<Context>,
     Shape(Plain {}): Shape<Plain>,
 ) -> Result<StatusCode, Problem> {
-    context.backend.operator().rotate_gossip_key().await?;
+    context.services.cluster.rotate_gossip_key().await?;
     tracing::info!("an operator rotated the gossip key");
     Ok(StatusCode::NO_CONTENT)
 }
@@ -312,7 +314,7 @@ pub(super) async fn set_replace_after(
         return Err(Problem::invalid("#/seconds", "out-of-range", detail));
     }
     let after = seconds.map(Duration::from_secs);
-    context.backend.operator().set_replace_after(after).await?;
+    context.services.cluster.set_replace_after(after).await?;
     tracing::info!(
         seconds,
         "an operator set the delay after which an unreachable node is replaced"
@@ -373,7 +375,7 @@ pub(super) async fn backup_with_keys(
 }
 
 async fn saved(context: &Context, passphrase: Option<Secret>) -> Result<Response, Problem> {
-    let parts = context.backend.operator().backup(passphrase).await?;
+    let parts = context.services.cluster.backup(passphrase).await?;
     let kind = HeaderValue::from_static("application/octet-stream");
     let (streamed, parts) = Streamed::watch(parts);
     let body = Body::from_stream(parts);

@@ -1,12 +1,11 @@
 //! `GET /api/v1/cluster/usage`.
 
 use axum::{Json, extract::State};
+use umbel_services::{access::Scope, cluster::ClusterUsage};
 
 use crate::{
     api::{Context, input::Parameters, openapi::problems::Always},
-    auth::Scope,
     problem::Problem,
-    usage::ClusterUsage,
 };
 
 /// Get the CPU, memory, disk and message rates of each node.
@@ -30,5 +29,5 @@ pub(crate) async fn get(
     let limit = parameters
         .one("limit")
         .map_or(Ok(usize::MAX), |_| parameters.limit())?;
-    Ok(Json(context.backend.operator().usage(limit).await))
+    Ok(Json(context.services.cluster.usage(limit).await))
 }

@@ -14,6 +14,7 @@ use umbel_core::{
     access::{Area, Reach, Verb},
     controller::{Fault, Row, Table},
 };
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
@@ -21,7 +22,7 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::{FieldError, Kind, Problem},
 };
 
@@ -82,7 +83,7 @@ impl Tables {
 
 pub(super) fn store(context: &Context) -> Result<ControllerStore, Problem> {
     let detail = "controller metadata requires release 0.2 or later on every node";
-    let store = context.backend.controllers();
+    let store = context.services.fleet.controllers();
     store.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 

@@ -7,6 +7,7 @@ use umbel_core::{
     controller::{Datapoint, Group, Mac, Missing, Row, Snapshot, Table, sensor_device},
     ids::DeviceId,
 };
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use super::store;
@@ -16,9 +17,7 @@ use crate::{
         input::{DevicePath, Segments},
         openapi::problems::OnDevice,
     },
-    auth::Scope,
     problem::Problem,
-    time::Moment,
 };
 
 /// The wiring of a controller, according to the metadata.
@@ -103,7 +102,7 @@ pub(super) async fn get(
     scope: Scope,
     Segments(DevicePath { id }): Segments<DevicePath>,
 ) -> Result<Json<Wiring>, Problem> {
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     // Rights were judged for this very name, so no other spelling of it counts.
     let found = match Mac::parse(id.as_str()).filter(|mac| mac.device() == id) {
         Some(mac) => {
@@ -114,7 +113,7 @@ pub(super) async fn get(
         None => None,
     };
     let Some(mut wiring) = found else {
-        let known = backend.device(&id).await?;
+        let known = services.devices.get(&id).await?;
         return known
             .map(|_| Json(Wiring::default()))
             .ok_or_else(|| Problem::not_found("device", id.as_str()));
@@ -125,11 +124,11 @@ pub(super) async fn get(
         .flat_map(|connector| &mut connector.pins);
     let sensors: Vec<_> = pins.filter_map(|pin| pin.sensor.as_mut()).collect();
     let sensors = scope
-        .only(backend, sensors, |sensor| sensor.device.as_str())
+        .only(services, sensors, |sensor| sensor.device.as_str())
         .await;
     let asked: Vec<_> = sensors
         .iter()
-        .map(|sensor| backend.latest(&sensor.device))
+        .map(|sensor| services.fleet.latest(&sensor.device))
         .collect();
     let latest = try_join_all(asked).await?;
     for (sensor, latest) in sensors.into_iter().zip(latest) {

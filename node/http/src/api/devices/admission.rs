@@ -2,26 +2,14 @@
 
 use bytes::Bytes;
 use umbel_core::{device::Attributes, json::Members};
+use umbel_services::{Services, devices::admitted};
 
 use super::super::body;
-use crate::{port::Backend, problem::Problem};
-
-/// Refuses what a device must not become.
-pub(crate) fn admitted(
-    backend: &dyn Backend,
-    now: &Attributes,
-    next: &Attributes,
-) -> Result<(), Problem> {
-    let admitted = backend.catalog().admits(now, next);
-    admitted.map_err(|fault| {
-        let pointer = format!("#{}", fault.pointer);
-        Problem::invalid(pointer, "invalid", fault.detail)
-    })
-}
+use crate::problem::Problem;
 
 /// The same for a patch of what is said of a device.
 pub(super) fn patch_admitted(
-    backend: &dyn Backend,
+    services: &Services,
     said: &Members,
     patch: &Members,
 ) -> Result<(), Problem> {
@@ -40,7 +28,7 @@ pub(super) fn patch_admitted(
         return Ok(());
     };
     match patched(&now, patch) {
-        Ok(next) => admitted(backend, &now, &next),
+        Ok(next) => Ok(admitted(services, &now, &next)?),
         Err(_) => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 /// A device count.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DeviceCount {
+pub(crate) struct DeviceCount {
     /// Number of devices.
     pub count: u64,
     /// Shards that could not be read. Their devices are not counted.
@@ -18,7 +18,7 @@ pub struct DeviceCount {
 
 /// Device counts by the value of a field.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct DeviceCounts {
+pub(crate) struct DeviceCounts {
     /// The field.
     #[schema(example = "site")]
     pub by: String,
@@ -38,7 +38,7 @@ pub struct DeviceCounts {
 
 /// The device count for one value.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ValueCount {
+pub(crate) struct ValueCount {
     /// The value.
     #[schema(example = "hq")]
     pub value: String,

@@ -6,6 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_actors::Counted;
+use umbel_services::access::Scope;
 
 use super::{
     super::{Context, input::Parameters},
@@ -14,7 +15,6 @@ use super::{
 };
 use crate::{
     api::openapi::problems::Always,
-    auth::Scope,
     problem::{Kind, Problem},
 };
 
@@ -69,8 +69,8 @@ pub(crate) async fn count(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = scope.narrow(filter(&parameters, &[], context.backend.catalog())?);
-    let counted = known(context.backend.tally(filter, None).await?)?;
+    let filter = scope.narrow(filter(&parameters, &[], &context.services.catalog)?);
+    let counted = known(context.services.devices.tally(filter, None).await?)?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
@@ -90,14 +90,20 @@ pub(crate) async fn counts(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let catalog = context.backend.catalog();
+    let catalog = &context.services.catalog;
     let filter = scope.narrow(filter(&parameters, &["by", "limit"], catalog)?);
     let by = parameters.one("by").unwrap_or_default();
     catalog
         .countable(by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
-    let counted = known(context.backend.tally(filter, Some(by.to_owned())).await?)?;
+    let counted = known(
+        context
+            .services
+            .devices
+            .tally(filter, Some(by.to_owned()))
+            .await?,
+    )?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())
 }
 

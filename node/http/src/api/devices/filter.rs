@@ -5,11 +5,14 @@ use umbel_core::{
     device::Presence,
     query::{Query, QueryError},
 };
+use umbel_services::{
+    catalog::CatalogService,
+    devices::{self, State},
+};
 use utoipa::openapi::{Array, ArrayBuilder, ObjectBuilder, schema::Type};
 
 use super::super::input::Parameters;
 use crate::{
-    catalog::Definitions,
     limits::{TAG_FILTER_MAX, TAG_FILTERS_MAX},
     problem::Problem,
 };
@@ -21,7 +24,7 @@ use crate::{
 pub(crate) struct Which {
     /// Only devices in one of these states.
     #[param(required = false)]
-    state: Vec<super::model::State>,
+    state: Vec<State>,
     /// Only devices of this type.
     #[param(required = false, min_length = 1, max_length = 128)]
     r#type: String,
@@ -76,7 +79,7 @@ fn tags() -> Array {
 pub(crate) fn filter(
     parameters: &Parameters,
     others: &[&str],
-    catalog: &dyn Definitions,
+    catalog: &CatalogService,
 ) -> Result<Filter, Problem> {
     filter_beside(parameters, (others, &[]), catalog)
 }
@@ -85,7 +88,7 @@ pub(crate) fn filter(
 pub(crate) fn filter_beside(
     parameters: &Parameters,
     (others, repeated): (&[&str], &[&str]),
-    catalog: &dyn Definitions,
+    catalog: &CatalogService,
 ) -> Result<Filter, Problem> {
     let own = ["q", "search", "type", "site", "region", "near", "bbox"];
     let single = [&own[..], others].concat();
@@ -130,7 +133,7 @@ pub(crate) fn filter_beside(
     Ok(filter)
 }
 
-fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {
+fn query(text: &str, catalog: &CatalogService) -> Result<Query, Problem> {
     let wrong = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
     let query = Query::parse_at(text, catalog.now()).map_err(|error| wrong(&error))?;
     query.answerable().map_err(wrong)?;
@@ -141,7 +144,7 @@ fn query(text: &str, catalog: &dyn Definitions) -> Result<Query, Problem> {
 }
 
 fn presence(text: &str) -> Result<Presence, Problem> {
-    super::model::presence(text).ok_or_else(|| {
+    devices::presence(text).ok_or_else(|| {
         let detail = "the state must be one of never, online, stale, offline";
         Problem::invalid("query:state", "unknown-state", detail)
     })

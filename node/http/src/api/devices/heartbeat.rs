@@ -15,6 +15,7 @@ use umbel_core::{
     json::Json as Value,
     stream::repair_payload,
 };
+use umbel_services::{access::Proof, time::Moment};
 use utoipa::ToSchema;
 
 use crate::{
@@ -24,11 +25,10 @@ use crate::{
         openapi::problems::OnChange,
     },
     audit::Change,
-    auth::{Asker, Proof},
+    auth::Asker,
     limits::{HEARTBEAT_BYTES_MAX, HEARTBEAT_VALUES_MAX},
     problem::{Kind, Problem},
     server::Origin,
-    time::Moment,
 };
 
 /// The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
@@ -81,8 +81,8 @@ pub(crate) async fn send(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    if !backend.takes_heartbeats() {
+    let services = &context.services;
+    if !services.fleet.takes_heartbeats() {
         let detail = "heartbeats require release 0.2 or later on every node";
         return Err(Problem::new(Kind::NotOwner).with_detail(detail));
     }
@@ -104,7 +104,7 @@ pub(crate) async fn send(
             (None, _) => Speaker::Other,
         },
     };
-    let noted = backend.heartbeat(&id, heartbeat, said).await?;
+    let noted = services.fleet.heartbeat(&id, heartbeat, said).await?;
     let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let not_kept = if noted.is_unkept {
         Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
@@ -119,7 +119,7 @@ pub(crate) async fn send(
     };
     let answer = Acknowledged {
         ack: true,
-        server_time: backend.now().into(),
+        server_time: services.clock.wall().into(),
         config_version: noted.configuration.version,
         config_update_available: noted.configuration.is_waiting,
         not_kept,

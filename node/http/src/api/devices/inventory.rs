@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 /// The inventory that a device reports in its shadow `registration`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     /// The firmware version. Query field: `firmware`.
     #[serde(skip_serializing_if = "Option::is_none")]
     firmware_version: Option<String>,

@@ -3,6 +3,7 @@
 use axum::{extract::State, response::Response};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{ids::DeviceId, index::Sort, query::Query};
+use umbel_services::{Services, access::Scope};
 
 use super::{
     super::{
@@ -15,8 +16,6 @@ use super::{
 };
 use crate::{
     api::openapi::problems::Always,
-    auth::Scope,
-    port::Backend,
     problem::{Kind, Problem},
 };
 
@@ -62,14 +61,14 @@ pub(crate) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     let own = ["limit", "cursor", "sort"];
-    let mut filter = filter_beside(&parameters, (&own, &["id"]), backend.catalog())?;
+    let mut filter = filter_beside(&parameters, (&own, &["id"]), &services.catalog)?;
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
         filter = filter.among(&Query::any_id(&ids).map_err(invalid_id)?);
     }
-    let (mut devices, next) = read_page(backend, scope.narrow(filter), &parameters).await?;
+    let (mut devices, next) = read_page(services, scope.narrow(filter), &parameters).await?;
     // The query also matches IDs that differ in case.
     let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
     devices.retain(|device| scope.has(device) && is_selected(device.id.as_str()));
@@ -98,7 +97,7 @@ fn invalid_id(detail: String) -> Problem {
 
 /// Returns the devices and the key for the next cursor.
 async fn read_page(
-    backend: &dyn Backend,
+    services: &Services,
     filter: Filter,
     parameters: &Parameters,
 ) -> Result<(Vec<DeviceView>, Option<String>), Problem> {
@@ -106,11 +105,16 @@ async fn read_page(
     let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
     if sort == Sort::default() {
         let after = parameters.after(|key| DeviceId::parse(key).ok())?;
-        let page = backend.devices(filter, after, parameters.limit()?).await?;
+        let page = services
+            .devices
+            .list(filter, after, parameters.limit()?)
+            .await?;
         return Ok((page.devices, page.next.map(|id| id.to_string())));
     }
     let after = parameters.after(|key| sort.parse_cursor(key))?;
-    let page = backend.sorted_devices(filter, sort, after, parameters.limit()?);
+    let page = services
+        .fleet
+        .sorted_devices(filter, sort, after, parameters.limit()?);
     let page = page.await?.ok_or_else(|| {
         Problem::new(Kind::Conflict).with_detail(format!(
             "sorting by `{sort}` needs release 0.3 or later on every node: finish the upgrade, or sort by `id`"

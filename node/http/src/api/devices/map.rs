@@ -11,16 +11,14 @@ use umbel_core::{
     ids::DeviceId,
     index::{DeviceMap, MapView},
 };
+use umbel_services::{Services, access::Scope, history::presence::changed_since};
 
 use super::{
     super::{Context, input::Parameters},
     filter::{Wanted, Which, filter},
 };
 use crate::{
-    api::openapi::problems::Always,
-    auth::Scope,
-    history::{presence::changed_since, when},
-    port::Backend,
+    api::{history::time_range, openapi::problems::Always},
     problem::{Kind, Problem},
 };
 
@@ -74,19 +72,19 @@ pub(crate) async fn get(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let catalog = context.backend.catalog();
+    let catalog = &context.services.catalog;
     let filter = scope.narrow(filter(&parameters, &["view", "level", "at"], catalog)?);
     let mut view = view(&parameters)?;
-    catalog.read(&mut |catalog| {
+    catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
         view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
     });
     let silent = match parameters.one("at") {
-        Some(text) => rewind(&mut view, context.backend.as_ref(), text).await?,
+        Some(text) => rewind(&mut view, &context.services, text).await?,
         None => 0,
     };
     let level = view.level();
-    let (map, missing) = context.backend.map(filter, view).await?;
+    let (map, missing) = context.services.fleet.map(filter, view).await?;
     let bytes = encoded(&map, level, missing.len() + silent);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
@@ -112,16 +110,16 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
 }
 
 /// Has a view show the states of an earlier time, and says how many nodes did not tell their history.
-async fn rewind(view: &mut MapView, backend: &dyn Backend, text: &str) -> Result<usize, Problem> {
-    let now = backend.shared_now();
-    let at = when::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
+async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<usize, Problem> {
+    let now = services.clock.shared();
+    let at = time_range::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
         Problem::invalid(
             "query:at",
             "malformed",
             "must be a time like `-3h` or `2026-12-05T08:00:00Z`",
         )
     })?;
-    let past = changed_since(backend, at.min(now)).await?;
+    let past = changed_since(services, at.min(now)).await?;
     if past.devices().map(|(id, _)| id.len() + 3).sum::<usize>() > CHANGED_BYTES_MAX {
         let detail = "too many devices have changed their state since then: choose a later time";
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));

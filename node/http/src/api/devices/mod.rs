@@ -27,8 +27,10 @@ use umbel_core::{
     ids::DeviceId,
     json::{Json as Value, Members},
 };
-
-pub(super) use self::admission::admitted;
+use umbel_services::{
+    access::{Grantor, Principal},
+    devices::{is_race, listed, outrun},
+};
 
 use self::{
     admission::patch_admitted,
@@ -43,10 +45,7 @@ use super::{
 };
 use crate::{
     audit::Change,
-    auth::Principal,
     etag::{self, Preconditions},
-    grants::Grantor,
-    port::Backend,
     problem::{Kind, Problem},
 };
 
@@ -87,8 +86,9 @@ pub(super) async fn get(
 ) -> Result<Response, Problem> {
     let conditions = Preconditions::read(&headers)?;
     let device = context
-        .backend
-        .device(&id)
+        .services
+        .devices
+        .get(&id)
         .await?
         .ok_or_else(|| unknown(&id))?;
     if conditions
@@ -99,8 +99,10 @@ pub(super) async fn get(
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
     // The record is worth an answer also if nobody can say this.
-    let (words, latest) =
-        tokio::join!(context.backend.last_words(&id), context.backend.latest(&id));
+    let (words, latest) = tokio::join!(
+        context.services.fleet.last_words(&id),
+        context.services.fleet.latest(&id)
+    );
     let shown = Device {
         heartbeat: words.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest.unwrap_or_default()),
@@ -143,28 +145,28 @@ pub(super) async fn put(
     let wanted: Registration = body::shape(&headers, &body)?;
     described(&body::members(&wanted))?;
     for _ in 0..ATTEMPTS {
-        let current = context.backend.device(&id).await?;
+        let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
         let next = Attributes::default().patched(&body::bytes(&wanted));
         authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
         let after = body::members(&wanted);
         let before = current.as_ref().map(said).unwrap_or_default();
-        patch_admitted(context.backend.as_ref(), &before, &after)?;
+        patch_admitted(&context.services, &before, &after)?;
         // One that is not on the list yet will be, whatever was said of it.
         let known = current.as_ref().filter(|device| device.record.listed);
         let change = Change::replaced(known.map(said).as_ref(), &after);
         let (status, written) = match current {
             None => (
                 StatusCode::CREATED,
-                context.backend.create_device(&id, body.clone()).await,
+                context.services.devices.create(&id, body.clone()).await,
             ),
             Some(device) => {
                 let patch = replacement(&device, &wanted);
                 let revision = Some(device.record.revision);
-                let written = context.backend.patch_device(&id, patch, revision).await;
+                let written = context.services.devices.patch(&id, patch, revision).await;
                 (
                     StatusCode::OK,
-                    listed(context.backend.as_ref(), &id, written).await,
+                    listed(&context.services, &id, written).await,
                 )
             },
         };
@@ -174,24 +176,7 @@ pub(super) async fn put(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun())
-}
-
-/// Puts a device on the list that was seen before anybody registered it.
-pub(super) async fn listed(
-    backend: &dyn Backend,
-    id: &DeviceId,
-    written: Result<DeviceView, EditError>,
-) -> Result<DeviceView, EditError> {
-    let device = written?;
-    if device.record.listed {
-        return Ok(device);
-    }
-    let nothing_new = Bytes::from_static(b"{}");
-    match backend.create_device(id, nothing_new).await {
-        Err(EditError::Exists) => Ok(device),
-        listed => listed,
-    }
+    Err(outrun().into())
 }
 
 /// Update the attributes of a device.
@@ -228,9 +213,9 @@ pub(super) async fn patch(
     described(&patch)?;
     for _ in 0..ATTEMPTS {
         let (mut revision, before) = checked(&context, &id, &conditions).await?;
-        patch_admitted(context.backend.as_ref(), &before, &patch)?;
+        patch_admitted(&context.services, &before, &patch)?;
         if !caller.rights.manages_all_devices()
-            && let Some(device) = context.backend.device(&id).await?
+            && let Some(device) = context.services.devices.get(&id).await?
         {
             let now = &device.record;
             let next = now.attributes.patched(&body);
@@ -239,8 +224,9 @@ pub(super) async fn patch(
             revision = revision.or(Some(now.revision));
         }
         match context
-            .backend
-            .patch_device(&id, body.clone(), revision)
+            .services
+            .devices
+            .patch(&id, body.clone(), revision)
             .await
         {
             Ok(device) => {
@@ -252,7 +238,7 @@ pub(super) async fn patch(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun())
+    Err(outrun().into())
 }
 
 /// Delete a device.
@@ -281,7 +267,7 @@ pub(super) async fn delete(
 ) -> Result<Response, Problem> {
     parameters.only(&["shadows", "retained"], &[])?;
     let (with_shadows, with_retained) = (parameters.flag("shadows")?, parameters.flag("retained")?);
-    let grantor = Grantor::new(context.backend.as_ref(), &caller.rights);
+    let grantor = Grantor::new(&context.services, &caller.rights);
     if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
         let detail = "`shadows=true` needs permission to delete this device's shadows";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
@@ -300,7 +286,7 @@ pub(super) async fn delete(
             },
             checked => checked?,
         };
-        match context.backend.delete_device(&id, revision).await {
+        match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
                 let gone = delete_leftovers(&context, &id, (with_shadows, with_retained)).await;
                 let answer = gone.map(|_count| StatusCode::NO_CONTENT).into_response();
@@ -319,7 +305,7 @@ pub(super) async fn delete(
             Err(error) => return Err(error.into()),
         }
     }
-    Err(outrun())
+    Err(outrun().into())
 }
 
 /// Deletes the shadows and the retained messages of a device, as far as requested. Returns the number of shadows.
@@ -329,7 +315,11 @@ async fn delete_leftovers(
     (with_shadows, with_retained): (bool, bool),
 ) -> Result<usize, Problem> {
     if with_retained {
-        let cleared = context.backend.clear_retained(&id.clone().into()).await;
+        let cleared = context
+            .services
+            .broker
+            .retained_clear(&id.clone().into())
+            .await;
         cleared.map_err(|_unavailable| {
             let detail = "the device is deleted, but some of its retained messages may remain: repeat the request when every shard has a leader and every node runs release 0.3 or later";
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)
@@ -349,8 +339,8 @@ async fn authorize(
     next: Option<Attributes>,
 ) -> Result<(), Problem> {
     let Some(next) = next else { return Ok(()) };
-    let grantor = Grantor::new(context.backend.as_ref(), &caller.rights);
-    grantor.record(id, current, &next).await
+    let grantor = Grantor::new(&context.services, &caller.rights);
+    Ok(grantor.record(id, current, &next).await?)
 }
 
 /// Names the member that the registry would refuse; it judges a patch as a whole.
@@ -382,7 +372,7 @@ async fn checked(
     id: &DeviceId,
     conditions: &Preconditions,
 ) -> Result<(Option<u64>, Members), Problem> {
-    let device = context.backend.device(id).await?;
+    let device = context.services.devices.get(id).await?;
     let revision = device.as_ref().map(|device| device.record.revision);
     conditions.check(revision)?;
     // A condition can hold of nothing (`If-None-Match`), and a change of nothing is 404.
@@ -409,7 +399,7 @@ fn replacement(device: &DeviceView, wanted: &Registration) -> Bytes {
 }
 
 fn with_block(context: &Context, device: &DeviceView) -> Device {
-    let certificates = context.backend.certificates();
+    let certificates = &context.services.certificates;
     let until = device
         .id
         .as_device()
@@ -423,18 +413,6 @@ fn with_block(context: &Context, device: &DeviceView) -> Device {
 fn answer(status: StatusCode, device: &DeviceView) -> Response {
     let tag = etag::of(device.record.revision);
     (status, [(header::ETAG, tag)], Json(Device::from(device))).into_response()
-}
-
-/// Whether the world changed between our read and our write.
-pub(super) fn is_race(error: &EditError) -> bool {
-    matches!(
-        error,
-        EditError::PreconditionFailed { .. } | EditError::NotFound | EditError::Exists
-    )
-}
-
-pub(super) fn outrun() -> Problem {
-    Problem::new(Kind::Conflict).with_detail("concurrent requests keep changing this device: retry")
 }
 
 fn unknown(id: &DeviceId) -> Problem {

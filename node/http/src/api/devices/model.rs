@@ -10,9 +10,10 @@ use umbel_core::{
     configuration::Version,
     device::{
         self, ATTRIBUTE_BYTES_MAX, Attributes, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX, Location,
-        NAME_BYTES_MAX, Presence, TAG_BYTES_MAX,
+        NAME_BYTES_MAX, TAG_BYTES_MAX,
     },
 };
+use umbel_services::{clients::Session, devices::State, time::Moment};
 use utoipa::{
     ToSchema,
     openapi::{
@@ -22,53 +23,11 @@ use utoipa::{
 };
 
 use super::inventory::{DeviceLocation, Inventory};
-use crate::{
-    api::{clients::model::Session, streams::model::LatestValue},
-    time::Moment,
-};
-
-/// The presence state of a device, according to its shard owner.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
-)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// The device is registered but has never connected.
-    Never,
-    /// The device is connected, or sends heartbeats.
-    Online,
-    /// The device's gateway failed, and the grace period has not ended.
-    Stale,
-    /// The device is disconnected.
-    Offline,
-}
-
-impl From<Presence> for State {
-    fn from(presence: Presence) -> Self {
-        match presence {
-            Presence::Never => Self::Never,
-            Presence::Online => Self::Online,
-            Presence::Stale => Self::Stale,
-            Presence::Offline => Self::Offline,
-        }
-    }
-}
-
-/// The presence of this name.
-pub(crate) fn presence(name: &str) -> Option<Presence> {
-    [
-        Presence::Never,
-        Presence::Online,
-        Presence::Stale,
-        Presence::Offline,
-    ]
-    .into_iter()
-    .find(|presence| presence.as_str() == name)
-}
+use crate::api::streams::model::LatestValue;
 
 /// A device and its presence.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
-pub struct Device {
+pub(crate) struct Device {
     /// The device ID.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
     pub id: String,
@@ -187,7 +146,7 @@ impl From<&DeviceView> for Device {
 
 /// The last HTTP heartbeat of a device.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct LastHeartbeat {
+pub(crate) struct LastHeartbeat {
     /// The time of receipt.
     pub at: Moment,
     /// The body of the heartbeat. Numbers keep their full precision.
@@ -212,7 +171,7 @@ impl PartialEq for LastHeartbeat {
 
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct LastError {
+pub(crate) struct LastError {
     /// The timestamp.
     pub at: Moment,
     /// The error message.
@@ -232,7 +191,7 @@ impl From<&device::LastError> for LastError {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(clippy::struct_field_names, reason = "the member is called so")]
 #[schema(as = ConfigurationProgress)]
-pub struct Following {
+pub(crate) struct Following {
     /// Number of devices that report their desired configuration.
     pub following: u64,
     /// Number of devices that have been or will be sent their configuration, and have not reported it yet.
@@ -249,7 +208,7 @@ pub struct Following {
 
 /// A device that does not receive its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct StuckDevice {
+pub(crate) struct StuckDevice {
     /// The device ID.
     pub id: String,
     /// The reason.
@@ -271,7 +230,7 @@ impl From<&ConfigurationProgress> for Following {
 
 /// A page of devices.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Devices {
+pub(crate) struct Devices {
     /// The devices, in the requested order.
     pub items: Vec<Device>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -282,7 +241,7 @@ pub struct Devices {
 /// The writable fields of a device. PATCH merges them (RFC 7396: `null` removes a field). PUT removes omitted fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Registration {
+pub(crate) struct Registration {
     /// The device type, such as `camera` or `controller`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = fact)]
@@ -385,7 +344,7 @@ fn entries(names: &str, bytes_max: usize) -> Object {
 
 /// A device that is quarantined because its actor failed too often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Quarantined {
+pub(crate) struct Quarantined {
     /// The device ID.
     pub id: String,
     /// A description of the failure.
@@ -406,7 +365,7 @@ impl From<umbel_actors::Quarantined> for Quarantined {
 
 /// All quarantined devices.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Quarantine {
+pub(crate) struct Quarantine {
     /// The devices, sorted by ID.
     pub items: Vec<Quarantined>,
 }

@@ -6,6 +6,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
+use umbel_services::access::Scope;
 
 use super::model::Quarantine;
 use crate::{
@@ -14,7 +15,6 @@ use crate::{
         input::{ClientPath, Segments},
         openapi::problems::{Always, OnOne},
     },
-    auth::Scope,
     problem::Problem,
 };
 
@@ -34,9 +34,9 @@ pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<Quarantine>, Problem> {
-    let all = context.backend.quarantined().await?;
-    let backend = context.backend.as_ref();
-    let some = scope.only(backend, all, |one| one.device.as_str()).await;
+    let all = context.services.fleet.quarantined().await?;
+    let services = &context.services;
+    let some = scope.only(services, all, |one| one.device.as_str()).await;
     let items = some.into_iter().map(Into::into).collect();
     Ok(Json(Quarantine { items }))
 }
@@ -57,7 +57,7 @@ pub(crate) async fn release(
     Segments(path): Segments<ClientPath>,
 ) -> Result<Response, Problem> {
     let id = path.client(QUARANTINED)?;
-    if context.backend.release(&id).await? {
+    if context.services.fleet.release(&id).await? {
         tracing::info!(client = %id, "an operator released a device from quarantine");
         Ok(StatusCode::NO_CONTENT.into_response())
     } else {

@@ -32,6 +32,11 @@ use umbel_mqtt::broker::{
     PublishRefused,
     diagnostics::{Watch, holds_credentials},
 };
+use umbel_services::{
+    Services,
+    access::{Caller, Principal, Proof, Scope},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::{
@@ -49,12 +54,8 @@ use crate::{
         openapi::problems::{Always, OnChange},
     },
     audit::Change,
-    auth::{Principal, Proof, Scope},
-    aws::Caller,
     metrics as names,
-    port::Backend,
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 /// Bytes of a payload that are shown.
@@ -123,7 +124,7 @@ impl MqttMessage {
 
 /// Whether somebody may read or write all topics of a filter.
 pub(super) async fn check_rights(
-    backend: &dyn Backend,
+    services: &Services,
     who: &Principal,
     topics: &str,
     verb: Verb,
@@ -138,7 +139,7 @@ pub(super) async fn check_rights(
     for (area, verb) in needs {
         let scope = Scope(who.rights.reach(area, verb));
         let device = match device_scope(topics).filter(|_| scope.is_partial()) {
-            Some(id) => backend.device(&id).await?,
+            Some(id) => services.devices.get(&id).await?,
             None => None,
         };
         if scope.is_whole() || device.is_some_and(|device| scope.has(&device)) {
@@ -197,13 +198,7 @@ pub(super) async fn publish(
     let qos = *levels
         .get(usize::from(said.qos))
         .ok_or_else(|| wrong("qos", "QoS must be 0, 1 or 2"))?;
-    check_rights(
-        context.backend.as_ref(),
-        &principal,
-        &said.topic,
-        Verb::Write,
-    )
-    .await?;
+    check_rights(&context.services, &principal, &said.topic, Verb::Write).await?;
     // The payload may hold a secret, and stays out of the audit log.
     let change = Extension(Change::of("topic", Value::Text(said.topic.as_str().into())));
     let message = Message {
@@ -212,12 +207,12 @@ pub(super) async fn publish(
             said.topic,
             payload.into(),
             qos,
-            context.backend.shared_now(),
+            context.services.clock.shared(),
         )
     };
     let published = match scoped_author(&context, &principal, &message).await? {
-        Some(author) => context.backend.publish_as(message, &author).await,
-        None => context.backend.publish(message).await,
+        Some(author) => context.services.clients.publish_as(message, &author).await,
+        None => context.services.clients.publish(message).await,
     };
     published.map_err(|refused| match refused {
         PublishRefused::Topic(_) => wrong("topic", &refused.to_string()),
@@ -248,9 +243,7 @@ async fn scoped_author(
     let reports = decoded.flat_map(|decoded| decoded.reports);
     let named: BTreeSet<_> = reports.map(|report| report.device).collect();
     let (count, named) = (named.len(), Vec::from_iter(named));
-    let own = scope
-        .only(context.backend.as_ref(), named, |id| id.as_str())
-        .await;
+    let own = scope.only(&context.services, named, |id| id.as_str()).await;
     if own.len() < count {
         let detail = "the message reports values of a device outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
@@ -297,9 +290,9 @@ pub(super) async fn watch(
             "a shared subscription would take messages away from its members".to_owned(),
         ));
     }
-    check_rights(context.backend.as_ref(), &principal, &text, Verb::Read).await?;
+    check_rights(&context.services, &principal, &text, Verb::Read).await?;
     let permit = context.stream_slot(&principal)?;
-    let watch = context.backend.watch(&text, &principal.name).await;
+    let watch = context.services.broker.watch(&text, &principal.name).await;
     let watch = watch.map_err(|reason| {
         Problem::new(Kind::Overloaded).with_detail(format!(
             "the broker refused to subscribe: {}",
@@ -308,7 +301,7 @@ pub(super) async fn watch(
     })?;
     let paced = Paced {
         watch,
-        backend: Arc::clone(&context.backend),
+        services: Arc::clone(&context.services),
         second_ends: Instant::now() + SECOND,
         seen: 0,
     };
@@ -330,7 +323,7 @@ async fn until_shut_out(context: Context, mut who: Principal, filter: String) {
     if matches!(who.by, Proof::Local | Proof::Nothing) {
         return std::future::pending().await;
     }
-    while check_rights(context.backend.as_ref(), &who, &filter, Verb::Read)
+    while check_rights(&context.services, &who, &filter, Verb::Read)
         .await
         .is_ok()
     {
@@ -345,7 +338,7 @@ async fn until_shut_out(context: Context, mut who: Principal, filter: String) {
 /// A subscription that is read to the end, and told in part.
 struct Paced {
     watch: Watch,
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     second_ends: Instant,
     /// Messages in this second.
     seen: u32,
@@ -375,7 +368,7 @@ impl Paced {
             if self.seen <= PER_SECOND_MAX && !holds_credentials(&message.topic) {
                 let shown = MqttMessage::new(
                     message.topic,
-                    self.backend.now().into(),
+                    self.services.clock.wall().into(),
                     message.retain,
                     &message.payload,
                 );
@@ -409,8 +402,9 @@ pub(super) async fn retained(
     parameters.only(&["limit", "cursor"], &[])?;
     let after = parameters.after(|topic| Some(topic.to_owned()))?;
     let page = context
-        .backend
-        .retained_list(after, parameters.limit()?)
+        .services
+        .broker
+        .retained_list(after.as_deref(), parameters.limit()?)
         .await;
     let page = page.map_err(|why| Problem::new(Kind::NotOwner).with_detail(why.to_string()))?;
     let items = page.messages.into_iter().map(|message| {

@@ -9,6 +9,7 @@ use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use umbel_mqtt::broker::diagnostics::{Answer, Ask, BACKLOGS_MAX};
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
     openapi::problems::Always,
     routes::{Route, routes},
 };
-use crate::{auth::Scope, problem::Problem};
+use crate::problem::Problem;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -97,7 +98,7 @@ async fn slow_consumers(
     parameters: Parameters,
 ) -> Result<Json<SlowConsumers>, Problem> {
     parameters.only(&[], &[])?;
-    let diagnosis = context.backend.diagnose(Ask::Backlogs).await?;
+    let diagnosis = context.services.clients.diagnose(Ask::Backlogs).await?;
     let mut all = Vec::new();
     for (node, answer) in diagnosis.answers {
         if let Answer::Backlogs(backlogs) = answer {
@@ -110,9 +111,7 @@ async fn slow_consumers(
             }));
         }
     }
-    let mut items = scope
-        .only(context.backend.as_ref(), all, |one| &one.client)
-        .await;
+    let mut items = scope.only(&context.services, all, |one| &one.client).await;
     items.sort_by_key(|one| Reverse(one.queued));
     items.truncate(BACKLOGS_MAX);
     Ok(Json(SlowConsumers {

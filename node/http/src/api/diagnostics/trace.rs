@@ -11,6 +11,7 @@ use umbel_core::{
     time::{Timestamp, parse_span},
 };
 use umbel_mqtt::broker::diagnostics::{self as broker, Answer, Ask, Recording, TRACES_MAX};
+use umbel_services::{access::Principal, clients::Diagnosis, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
@@ -25,11 +26,8 @@ use super::{
 use crate::{
     api::openapi::problems::{OnChange, OnOne},
     audit::Change,
-    auth::Principal,
-    backend::Diagnosis,
     cursor,
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 const USUAL: Duration = Duration::from_mins(5);
@@ -135,14 +133,15 @@ pub(super) async fn start(
     if said.payloads {
         may_see_payloads(&context, &principal, &client).await?;
     }
-    let now = context.backend.shared_now();
+    let now = context.services.clock.shared();
     let recording = Recording {
         started_at: now,
         until: now + span,
         has_payloads: said.payloads,
     };
     let diagnosis = context
-        .backend
+        .services
+        .clients
         .diagnose(Ask::StartTrace(client.clone(), recording))
         .await?;
     if diagnosis
@@ -150,7 +149,11 @@ pub(super) async fn start(
         .values()
         .any(|answer| *answer == Answer::Full)
     {
-        context.backend.diagnose(Ask::StopTrace(client)).await?;
+        context
+            .services
+            .clients
+            .diagnose(Ask::StopTrace(client))
+            .await?;
         let detail =
             format!("{TRACES_MAX} traces are already running: stop one, or wait until one ends");
         return Err(Problem::new(Kind::Conflict).with_detail(detail));
@@ -178,9 +181,10 @@ pub(super) async fn read(
     let after: Vec<(NodeId, u64)> = parameters
         .after(|key| serde_json::from_str(key).ok())?
         .unwrap_or_default();
-    let (client, now) = (ClientId::from(id), context.backend.shared_now());
+    let (client, now) = (ClientId::from(id), context.services.clock.shared());
     let mut diagnosis = context
-        .backend
+        .services
+        .clients
         .diagnose(Ask::ReadTrace(client.clone(), after.clone()))
         .await?;
     if let Some(recording) = latest(&diagnosis) {
@@ -191,7 +195,8 @@ pub(super) async fn read(
         // A node that started or joined meanwhile.
         if now < recording.until && diagnosis.answers.values().any(lacks_it) {
             let again = context
-                .backend
+                .services
+                .clients
                 .diagnose(Ask::StartTrace(client, recording))
                 .await?;
             let refusing = again.answers.iter().filter(|(_, answer)| lacks_it(answer));
@@ -216,11 +221,15 @@ pub(super) async fn stop(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
 ) -> Result<Json<Trace>, Problem> {
-    let diagnosis = context.backend.diagnose(Ask::StopTrace(id.into())).await?;
+    let diagnosis = context
+        .services
+        .clients
+        .diagnose(Ask::StopTrace(id.into()))
+        .await?;
     Ok(Json(Trace::of(
         diagnosis,
         &[],
-        context.backend.shared_now(),
+        context.services.clock.shared(),
     )))
 }
 
@@ -231,7 +240,7 @@ async fn may_see_payloads(
     client: &ClientId,
 ) -> Result<(), Problem> {
     let topics = format!("$aws/things/{client}/#");
-    check_rights(context.backend.as_ref(), who, &topics, Verb::Read).await
+    check_rights(&context.services, who, &topics, Verb::Read).await
 }
 
 /// The trace that began last. If any node heard that it was stopped, it was.

@@ -18,6 +18,7 @@ use super::{events, ingest::is_new, large_body::check_length, model::url, stored
 use crate::{
     api::{
         Context,
+        events::download,
         input::Segments,
         openapi::problems::{OnDevice, OnWrite},
     },
@@ -79,7 +80,7 @@ pub(super) async fn get(
     let event = stored(&events, &path.id, &path.event).await?;
     let attachment = event.known.attachments.get(&path.name);
     let attachment = attachment.ok_or_else(|| Problem::not_found("attachment", &path.name))?;
-    events.respond(attachment, &headers).await
+    download::respond(&events, attachment, &headers).await
 }
 
 /// Upload an attachment.
@@ -100,7 +101,7 @@ pub(super) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let device = context.backend.device(&path.id).await?;
+    let device = context.services.devices.get(&path.id).await?;
     device.ok_or_else(|| Problem::not_found("device", path.id.as_str()))?;
     let url = attach(&context, path, (&headers, body), u64::MAX).await?;
     Ok((Extension(Change::Nothing), Json(Attached { url })).into_response())

@@ -10,6 +10,10 @@ use umbel_core::{
     access::{Area, Reach, Verb},
     event::{Filter, PersonId},
 };
+use umbel_services::{
+    access::Scope,
+    sites::{PendingDeletion, PersonDeletion},
+};
 use utoipa::ToSchema;
 
 use super::{EventPath, events, stored};
@@ -20,9 +24,8 @@ use crate::{
         openapi::problems::{Always, OnDevice},
     },
     audit::Change,
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::Problem,
-    sites::{PendingDeletion, PersonDeletion},
 };
 
 /// The path of a person.
@@ -73,15 +76,18 @@ async fn delete(
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
-    let linked = match context.backend.site_links() {
-        Some(links) if filter.person.is_some() => {
-            let deletion = PersonDeletion {
-                events: filter,
-                enrollments: reach,
-            };
-            links.delete_person(&deletion, is_dry_run).await?
-        },
-        Some(_) | None => PendingDeletion::default(),
+    let linked = if filter.person.is_some() {
+        let deletion = PersonDeletion {
+            events: filter,
+            enrollments: reach,
+        };
+        context
+            .services
+            .sites
+            .delete_person(&deletion, is_dry_run)
+            .await?
+    } else {
+        PendingDeletion::default()
     };
     let pending = if is_dry_run {
         Vec::new()
@@ -179,7 +185,7 @@ pub(super) async fn person(
     parameters.only(&["dry_run"], &[])?;
     let is_dry_run = parameters.flag("dry_run")?;
     let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
-    let lists = context.backend.lists();
+    let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
     let mut holding = lists.holding(person.as_str()).await?;
     holding.retain(|list| reach.has_site(Verb::Write, &list.site));

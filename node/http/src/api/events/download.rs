@@ -1,6 +1,6 @@
 //! An attachment as an answer: streamed, in ranges (RFC 9110, 14), and never as something that a browser would run.
 
-use std::ops::Range;
+use std::{io, ops::Range};
 
 use axum::{
     body::Body,
@@ -9,8 +9,9 @@ use axum::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use umbel_core::event::Attachment;
+use umbel_media::MediaError;
+use umbel_services::events::EventService;
 
-use super::{Events, broken};
 use crate::problem::Problem;
 
 /// What browsers only show or play. SVG and HTML can hold scripts.
@@ -27,46 +28,44 @@ const SHOWN: [&str; 10] = [
     "audio/ogg",
 ];
 
-impl Events {
-    /// Answers a request with these headers. Its first bytes are read before, so that a node which is away is a clear answer.
-    pub(crate) async fn respond(
-        &self,
-        attachment: &Attachment,
-        request: &HeaderMap,
-    ) -> Result<Response, Problem> {
-        let size = attachment.size;
-        let asked = request.get(header::RANGE);
-        let asked = asked.and_then(|value| range(value.to_str().ok()?, size));
-        let Range { start, end } = asked.clone().unwrap_or(0..size);
-        if asked.is_some() && start >= end {
-            let whole = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
-            return Ok((StatusCode::RANGE_NOT_SATISFIABLE, whole).into_response());
-        }
-        let chunks = self.chunks(attachment.file, attachment.offset + start, end - start);
-        let mut chunks = Box::pin(chunks.fuse());
-        let first = chunks.try_next().await?;
-        let body = stream::iter(first.map(Ok)).chain(chunks).map_err(broken);
-        let mut response = Body::from_stream(body).into_response();
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_LENGTH, (end - start).into());
-        headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-        let said = &attachment.content_type;
-        let shown = SHOWN.iter().find(|shown| shown.eq_ignore_ascii_case(said));
-        let content_type = shown.copied().unwrap_or("application/octet-stream");
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-        if shown.is_none() {
-            let saved = HeaderValue::from_static("attachment");
-            headers.insert(header::CONTENT_DISPOSITION, saved);
-        }
-        if asked.is_none() {
-            return Ok(response);
-        }
-        let part = [(
-            header::CONTENT_RANGE,
-            format!("bytes {start}-{}/{size}", end - 1),
-        )];
-        Ok((StatusCode::PARTIAL_CONTENT, part, response).into_response())
+/// Answers a request with these headers. Its first bytes are read before, so that a node which is away is a clear answer.
+pub(crate) async fn respond(
+    events: &EventService,
+    attachment: &Attachment,
+    request: &HeaderMap,
+) -> Result<Response, Problem> {
+    let size = attachment.size;
+    let asked = request.get(header::RANGE);
+    let asked = asked.and_then(|value| range(value.to_str().ok()?, size));
+    let Range { start, end } = asked.clone().unwrap_or(0..size);
+    if asked.is_some() && start >= end {
+        let whole = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
+        return Ok((StatusCode::RANGE_NOT_SATISFIABLE, whole).into_response());
     }
+    let chunks = events.chunks(attachment.file, attachment.offset + start, end - start);
+    let mut chunks = Box::pin(chunks.fuse());
+    let first = chunks.try_next().await?;
+    let body = stream::iter(first.map(Ok)).chain(chunks).map_err(broken);
+    let mut response = Body::from_stream(body).into_response();
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_LENGTH, (end - start).into());
+    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    let said = &attachment.content_type;
+    let shown = SHOWN.iter().find(|shown| shown.eq_ignore_ascii_case(said));
+    let content_type = shown.copied().unwrap_or("application/octet-stream");
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if shown.is_none() {
+        let saved = HeaderValue::from_static("attachment");
+        headers.insert(header::CONTENT_DISPOSITION, saved);
+    }
+    if asked.is_none() {
+        return Ok(response);
+    }
+    let part = [(
+        header::CONTENT_RANGE,
+        format!("bytes {start}-{}/{size}", end - 1),
+    )];
+    Ok((StatusCode::PARTIAL_CONTENT, part, response).into_response())
 }
 
 /// The bytes that a header asks for, which may be none. `None` for what is not one range: then all is sent.
@@ -81,6 +80,11 @@ fn range(header: &str, size: u64) -> Option<Range<u64>> {
         last => last.parse().ok().filter(|last| *last >= first)?,
     };
     Some(first..last.saturating_add(1).min(size))
+}
+
+/// For a body that has begun: its connection ends.
+fn broken(error: MediaError) -> io::Error {
+    io::Error::other(error)
 }
 
 #[cfg(test)]

@@ -15,8 +15,7 @@ use umbel_core::{
 use umbel_media::{Media, MediaError, Stored};
 
 use crate::{
-    api::Context,
-    history::when,
+    api::{Context, history::time_range},
     problem::{Kind, Problem},
 };
 
@@ -59,7 +58,8 @@ pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, Str
         let is_number = text
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');
-        when::time(text, &umbel_core::zone::Zone::UTC, Timestamp::default()).filter(|_| is_number)
+        time_range::time(text, &umbel_core::zone::Zone::UTC, Timestamp::default())
+            .filter(|_| is_number)
     };
     let read = match value {
         Value::Null => return Ok(None),

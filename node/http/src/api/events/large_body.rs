@@ -15,12 +15,9 @@ use umbel_core::{
     text,
 };
 use umbel_media::MediaError;
+use umbel_services::access::{Permit, Pool, Principal, Requester, Shares};
 
-use crate::{
-    auth::Principal,
-    problem::{Kind, Problem},
-    server::quota::{Permit, Pool, Requester, Shares},
-};
+use crate::problem::{Kind, Problem};
 
 /// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
 const HELD_BYTES_MAX: usize = 96 << 20;

@@ -9,6 +9,7 @@ use umbel_core::{
     ids::IdError,
     time::Timestamp,
 };
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
@@ -20,12 +21,10 @@ use crate::{
     api::{
         Context,
         devices::filter::{Wanted, filter},
-        history::input::time,
+        history::{input::time, time_range::DAY},
         input::{DevicePath, Paging, Parameters, Segments},
         openapi::problems::{Always, OnDevice},
     },
-    auth::Scope,
-    history::when::DAY,
     problem::Problem,
 };
 
@@ -143,10 +142,10 @@ pub(super) async fn of_fleet(
     let others = [
         "device", "id", "person", "kind", "from", "to", "limit", "cursor",
     ];
-    let devices = filter(&parameters, &others, context.backend.catalog())?;
+    let devices = filter(&parameters, &others, &context.services.catalog)?;
     let filter = Filter {
         devices: scope.narrow(devices).query,
-        ..wanted(&parameters, context.backend.now())?
+        ..wanted(&parameters, context.services.clock.wall())?
     };
     latest(&context, &parameters, filter).await
 }
@@ -169,7 +168,7 @@ pub(super) async fn of_device(
         &["person", "kind", "from", "to", "order", "limit", "cursor"],
         &[],
     )?;
-    let filter = wanted(&parameters, context.backend.now())?;
+    let filter = wanted(&parameters, context.services.clock.wall())?;
     let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
     let is_by_arrival = match parameters.one("order") {
         None | Some("time") => false,
@@ -177,7 +176,7 @@ pub(super) async fn of_device(
         Some("arrival") => return Err(wrong("the order `arrival` does not support filters")),
         Some(_) => return Err(wrong("the order must be `time` or `arrival`")),
     };
-    let device = context.backend.device(&id).await?;
+    let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     if !is_by_arrival {
         let device = Some(id);
@@ -227,10 +226,10 @@ pub(super) async fn count(
     parameters: Parameters,
 ) -> Result<Json<EventCount>, Problem> {
     parameters.only(&["from"], &[])?;
-    let now = context.backend.now();
+    let now = context.services.clock.wall();
     let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
     let since = time(&parameters, "from", now)?.unwrap_or(yesterday);
-    let device = context.backend.device(&id).await?;
+    let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let counts = events(&context)?.store.counts(vec![id], since).await?;
     let count = counts.into_values().sum();

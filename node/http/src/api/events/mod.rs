@@ -2,6 +2,7 @@
 
 pub(super) mod attachments;
 mod delete;
+pub(super) mod download;
 pub(super) mod ingest;
 pub(super) mod large_body;
 mod list;
@@ -13,15 +14,13 @@ use umbel_core::{
     event::{Event, EventId},
     ids::DeviceId,
 };
+use umbel_services::events::EventService;
 
 use super::{
     Context,
     routes::{Route, routes},
 };
-use crate::{
-    events::Events,
-    problem::{Kind, Problem},
-};
+use crate::problem::{Kind, Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -38,9 +37,9 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn events(context: &Context) -> Result<Events, Problem> {
+pub(super) fn events(context: &Context) -> Result<EventService, Problem> {
     let detail = "device events require release 0.2 or later on every node";
-    Events::of(context.backend.as_ref())
+    EventService::of(&context.services)
         .map_err(|_too_old| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 
@@ -56,7 +55,7 @@ struct EventPath {
     event: EventId,
 }
 
-async fn stored(events: &Events, device: &DeviceId, id: &EventId) -> Result<Event, Problem> {
+async fn stored(events: &EventService, device: &DeviceId, id: &EventId) -> Result<Event, Problem> {
     let event = events.store.get(device, id).await?;
     event.ok_or_else(|| Problem::not_found("event", id.as_str()))
 }

@@ -3,9 +3,8 @@
 use serde::Serialize;
 use serde_json::{Map, Value};
 use umbel_core::event::{Confidence, Event};
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// An event that a device observed.
 #[derive(Serialize, ToSchema)]

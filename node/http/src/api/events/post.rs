@@ -10,6 +10,7 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::event::{Data, EventId, Part, PersonId};
+use umbel_services::access::Principal;
 use utoipa::ToSchema;
 
 use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest};
@@ -20,7 +21,6 @@ use crate::{
         openapi::problems::OnChange,
     },
     audit::Change,
-    auth::Principal,
     problem::Problem,
 };
 

@@ -13,13 +13,14 @@ use umbel_core::{
     access::{Area, Reach, Verb},
     ids::DeviceId,
 };
+use umbel_services::access::{Principal, Scope};
 
 use super::{
     Context,
     routes::{Route, routes},
 };
 use crate::{
-    auth::{Asker, Principal, Scope},
+    auth::Asker,
     problem::{Kind, Problem},
 };
 
@@ -73,7 +74,7 @@ impl<'a> Speaker<'a> {
         let name = names.find_map(|name| name).ok_or_else(missing)?;
         let unknown = || Problem::not_found("device", name);
         let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
-        let device = context.backend.device(&id).await?;
+        let device = context.services.devices.get(&id).await?;
         let device = device
             .filter(|device| self.scope.has(device))
             .ok_or_else(unknown)?;

@@ -20,19 +20,16 @@ use tokio::{
 };
 use umbel_actors::Counted;
 use umbel_core::access::Area;
-
-use super::{
-    RETRY,
-    model::{CHANGES, Event},
-    until_stop, visibility,
+use umbel_services::{
+    access::{Permit, Principal, Reader},
+    feed::{CHANGES, Event, EventStream, Feed},
 };
+
+use super::{RETRY, until_stop, visibility};
 use crate::{
     api::{Context, fleet::model::Digest, input::Parameters, openapi::problems::Always},
-    auth::{Principal, Reader},
     metrics as names,
-    port::{EventStream, Feed},
     problem::Problem,
-    server::quota::Permit,
 };
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -83,7 +80,7 @@ pub(crate) async fn stream(
     let shut_out = reader.clone().until_shut_out(gatekeeper, Area::Devices);
     let stop = context.stop.clone();
     let mut watcher = Watcher {
-        followed: client.map(|client| (client, context.backend.events(None))),
+        followed: client.map(|client| (client, context.services.feed.events(None))),
         context,
         reader,
         catalog: 0,
@@ -130,16 +127,16 @@ impl Watcher {
 
     async fn look(&mut self) -> Digest {
         let mut changed = BTreeSet::new();
-        let catalog = self.context.backend.catalog().revision();
+        let catalog = self.context.services.catalog.revision();
         if std::mem::replace(&mut self.catalog, catalog) != catalog {
             changed.insert("catalog");
         }
-        let backend = Arc::clone(&self.context.backend);
+        let services = Arc::clone(&self.context.services);
         let mut events = Vec::new();
         if let Some((client, feed)) = &mut self.followed {
             let (found, is_whole) = waiting(feed, client);
             let found = stream::iter(found).map(Feed::Event);
-            let seen = visibility::only_seen(found, self.reader.clone(), Arc::clone(&backend));
+            let seen = visibility::only_seen(found, self.reader.clone(), Arc::clone(&services));
             for next in seen.collect::<Vec<_>>().await {
                 if let Feed::Event(event) = next {
                     changed.insert(event.change.name());
@@ -149,7 +146,7 @@ impl Watcher {
             changed.extend(CHANGES.into_iter().filter(|_| !is_whole));
         } else {
             let scope = self.reader.sees(Area::Devices);
-            let states = self.context.summaries.states(backend.as_ref(), &scope);
+            let states = self.context.summaries.states(services.as_ref(), &scope);
             let states = timeout(COUNTED_WITHIN, states).await;
             let states = states.ok().and_then(Result::ok);
             if states != self.states {
@@ -158,7 +155,7 @@ impl Watcher {
             self.states = states;
         }
         Digest {
-            at: backend.now().into(),
+            at: services.clock.wall().into(),
             changed: changed.into_iter().collect(),
             events,
         }

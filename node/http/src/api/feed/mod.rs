@@ -18,19 +18,15 @@ use futures_util::{Stream, StreamExt, future, stream};
 use serde_json::json;
 use tokio::sync::watch;
 use umbel_core::access::Area;
-
-use self::model::{CHANGES, Event};
-use super::{Context, input::Parameters, openapi::problems::Always};
-use crate::{
-    auth::{Principal, Reader},
-    metrics as names,
-    port::Feed,
-    problem::Problem,
-    server::quota::Permit,
+use umbel_services::{
+    access::{Permit, Principal, Reader},
+    feed::{CHANGES, Event, Feed},
 };
 
+use super::{Context, input::Parameters, openapi::problems::Always};
+use crate::{metrics as names, problem::Problem};
+
 pub(super) mod digest;
-pub(crate) mod model;
 mod visibility;
 
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -86,12 +82,12 @@ pub(super) async fn stream(
 ) -> Result<Response, Problem> {
     let wanted = wanted(&parameters)?;
     let permit = context.stream_slot(&principal)?;
-    let feed = context.backend.events(last_seen(&headers));
+    let feed = context.services.feed.events(last_seen(&headers));
     let reader = Reader::new(principal);
     let shut_out = reader
         .clone()
         .until_shut_out(context.gatekeeper, Area::Devices);
-    let feed = visibility::only_seen(feed, reader, context.backend);
+    let feed = visibility::only_seen(feed, reader, context.services);
     let events = frames(feed, wanted, permit).take_until(Box::pin(shut_out));
     let events = until_stop(events, context.stop.clone());
     let heartbeat = KeepAlive::new()

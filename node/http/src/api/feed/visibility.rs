@@ -4,11 +4,10 @@ use std::{collections::BTreeSet, future, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
 use umbel_core::{access::Area, ids::DeviceId};
-
-use super::model::{Change, Event};
-use crate::{
-    auth::Reader,
-    port::{Backend, Feed},
+use umbel_services::{
+    Services,
+    access::Reader,
+    feed::{Change, Event, Feed},
 };
 
 /// Records that are asked for at once; some are on other nodes.
@@ -28,9 +27,9 @@ enum Known {
 pub(super) fn only_seen(
     feed: impl Stream<Item = Feed> + Send,
     reader: Reader,
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
 ) -> impl Stream<Item = Feed> + Send {
-    let judged = feed.map(move |next| judge(next, reader.clone(), Arc::clone(&backend)));
+    let judged = feed.map(move |next| judge(next, reader.clone(), Arc::clone(&services)));
     let mut seen = BTreeSet::new();
     judged.buffered(AT_ONCE).filter_map(move |(next, known)| {
         let is_shown = match (&next, known) {
@@ -59,7 +58,7 @@ fn remembers(seen: &mut BTreeSet<String>, event: &Event, known: &Known) -> bool 
 }
 
 /// Looks at the device of an event, if the reader's right depends on it.
-async fn judge(next: Feed, reader: Reader, backend: Arc<dyn Backend>) -> (Feed, Option<Known>) {
+async fn judge(next: Feed, reader: Reader, services: Arc<Services>) -> (Feed, Option<Known>) {
     let Feed::Event(event) = &next else {
         return (next, None);
     };
@@ -78,7 +77,7 @@ async fn judge(next: Feed, reader: Reader, backend: Arc<dyn Backend>) -> (Feed, 
         return (next, None);
     }
     let known = match DeviceId::parse(&event.client) {
-        Ok(device) => match backend.device(&device).await {
+        Ok(device) => match services.devices.get(&device).await {
             Ok(Some(device)) if scope.has(&device) => Known::Seen,
             Ok(None) => Known::Gone,
             Ok(Some(_)) | Err(_) => Known::Hidden,

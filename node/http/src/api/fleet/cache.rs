@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::Instant};
 use umbel_core::access::Reach;
-
-use crate::auth::Scope;
+use umbel_services::access::Scope;
 
 const KEPT_FOR: Duration = Duration::from_secs(2);
 /// Different rights that are remembered at once; whoever has yet another one is answered without.

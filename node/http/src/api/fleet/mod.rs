@@ -14,17 +14,19 @@ use axum::{
 use futures_util::future::{try_join, try_join_all};
 use umbel_actors::{Counted, Filter, Refused};
 use umbel_core::query::Query;
+use umbel_services::{Services, access::Scope};
 
-use self::model::{FleetSummary, PlaceCounts, StateCounts};
+use self::{
+    cache::Cache,
+    model::{FleetSummary, PlaceCounts, StateCounts},
+};
 use super::{
     Context, devices::count_model::DeviceCounts, input::Parameters, openapi::problems::Always,
 };
-use crate::{auth::Scope, port::Backend, problem::Problem};
+use crate::problem::Problem;
 
 mod cache;
 pub(super) mod model;
-
-use cache::Cache;
 
 /// Sites, and regions, in one answer.
 const PLACES_MAX: usize = 1000;
@@ -53,12 +55,15 @@ impl Summaries {
     /// How many devices are in each state: one question to each node.
     pub(super) async fn states(
         &self,
-        backend: &dyn Backend,
+        services: &Services,
         scope: &Scope,
     ) -> Result<Arc<Counted>, Refused> {
         let count = async {
             let all = scope.narrow(Filter::default());
-            let counted = backend.tally(all, Some("state".to_owned())).await?;
+            let counted = services
+                .devices
+                .tally(all, Some("state".to_owned()))
+                .await?;
             Ok(Arc::new(counted))
         };
         self.states.get(scope, count).await
@@ -81,18 +86,20 @@ pub(super) async fn get(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&[], &[])?;
-    let count = summary(context.backend.as_ref(), &scope);
+    let count = summary(&context.services, &scope);
     let summary = context.summaries.whole.get(&scope, count).await?;
     Ok(Json(summary.as_ref()).into_response())
 }
 
-async fn summary(backend: &dyn Backend, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
+async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>, Refused> {
     let tally = |query: &str, by: &str| {
         let filter = Filter {
             query: Some(Query::parse(query).expect("our own query is one")),
             ..Filter::default()
         };
-        backend.tally(scope.narrow(filter), Some(by.to_owned()))
+        services
+            .devices
+            .tally(scope.narrow(filter), Some(by.to_owned()))
     };
     let classes = |by| try_join_all(CLASSES.map(|(query, _)| tally(query, by)));
     let places = try_join(classes("site"), classes("region"));
@@ -109,7 +116,7 @@ async fn summary(backend: &dyn Backend, scope: &Scope) -> Result<Arc<FleetSummar
     sites.truncate(PLACES_MAX);
     regions.truncate(PLACES_MAX);
     Ok(Arc::new(FleetSummary {
-        at: backend.now().into(),
+        at: services.clock.wall().into(),
         devices,
         sites,
         site_count,

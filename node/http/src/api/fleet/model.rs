@@ -1,12 +1,10 @@
 //! The fleet at one look.
 
 use serde::Serialize;
+use umbel_services::{feed::Event, time::Moment};
 use utoipa::ToSchema;
 
-use crate::{
-    api::{devices::count_model::ValueCount, feed::model::Event},
-    time::Moment,
-};
+use crate::api::devices::count_model::ValueCount;
 
 /// Device counts by state. Each device is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]

@@ -6,11 +6,11 @@ use axum::{
     Router,
     routing::{any, get},
 };
+use umbel_services::health::Check;
 
 use super::livez;
 use crate::{
     limits::Limits,
-    port::Check,
     problem::{Kind, Problem},
     server::{Role, layers},
 };

@@ -10,14 +10,11 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use umbel_services::{Services, access::Scope, health::Check};
 
 use self::model::{CheckResult, Readiness};
 use super::{Context, input::Parameters, openapi::problems::Always};
-use crate::{
-    auth::Scope,
-    port::{Backend, Check},
-    problem::Problem,
-};
+use crate::problem::Problem;
 
 /// Check that the process is alive.
 ///
@@ -66,17 +63,17 @@ pub(super) async fn readyz(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let stopping = *context.stop.borrow();
-    readiness(context.backend.as_ref(), stopping, &parameters)
+    readiness(&context.services, stopping, &parameters)
 }
 
 pub(super) fn readiness(
-    backend: &dyn Backend,
+    services: &Services,
     stopping: bool,
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["verbose"], &[])?;
     let verbose = parameters.one("verbose") == Some("") || parameters.flag("verbose")?;
-    let mut checks = backend.checks();
+    let mut checks = (services.health.checks)();
     if stopping {
         checks.push(Check {
             name: "running",
@@ -86,7 +83,7 @@ pub(super) fn readiness(
     }
     let mut warnings = Vec::new();
     if verbose {
-        warnings = backend.warnings();
+        warnings = (services.health.warnings)();
     } else {
         checks.retain(|check| !check.ok);
     }
@@ -127,7 +124,7 @@ pub(super) async fn metrics(
     scope: Scope,
 ) -> Result<Response, Problem> {
     scope.require_whole("metrics")?;
-    Ok(page(context.backend.metrics()))
+    Ok(page((context.services.health.metrics)()))
 }
 
 /// Metrics as Prometheus reads them.

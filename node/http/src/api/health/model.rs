@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 /// The readiness of this node.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Readiness {
+pub(crate) struct Readiness {
     /// Whether all checks pass.
     pub ready: bool,
     /// The failing checks, or all checks with `?verbose`.
@@ -18,7 +18,7 @@ pub struct Readiness {
 
 /// The result of a readiness check.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct CheckResult {
+pub(crate) struct CheckResult {
     /// The stable name of the check.
     pub name: String,
     /// Whether the check passes.

@@ -4,26 +4,26 @@ use std::sync::Arc;
 
 use axum::{Router, routing::get};
 use tokio::sync::watch;
+use umbel_services::Services;
 
 use crate::{
     api::input::Parameters,
     limits::Limits,
-    port::Backend,
     server::{Role, layers},
 };
 
 /// Serves `/livez`, `/readyz` and `/metrics`, and nothing else. `/readyz` fails once `stop` is true.
 pub fn monitoring_router(
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let checked = Arc::clone(&backend);
+    let checked = Arc::clone(&services);
     let readyz = async move |parameters: Parameters| {
         let stopping = *stop.borrow();
         super::readiness(checked.as_ref(), stopping, &parameters)
     };
-    let metrics = async move || super::page(backend.metrics());
+    let metrics = async move || super::page((services.health.metrics)());
     let router = Router::new()
         .route("/livez", get(super::livez))
         .route("/readyz", get(readyz))

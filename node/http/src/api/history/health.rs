@@ -4,8 +4,9 @@ use serde::Deserialize;
 use serde_json::Value;
 use umbel_core::time::Timestamp;
 use umbel_history::{Entry, Event, Kind, Query, Target, TimeRange};
+use umbel_services::history::Inquiry;
 
-use crate::{history::Inquiry, problem::Problem};
+use crate::problem::Problem;
 
 /// The shard owner timestamps a change, and the receiving node timestamps its heartbeat. Their clocks may differ by this much.
 const SKEW_MILLIS: u64 = 500;

@@ -9,6 +9,7 @@ use axum::{
 };
 use umbel_core::{time::Timestamp, zone::Zone};
 use umbel_history::{Answer, Bucket, Query, Sample};
+use umbel_services::history::{HEARTBEAT, Inquiry};
 
 use super::{
     health,
@@ -16,6 +17,7 @@ use super::{
     model::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     series::add_runs,
     targets::Subject,
+    time_range::DAY,
 };
 use crate::{
     api::{
@@ -23,7 +25,6 @@ use crate::{
         input::{DevicePath, Parameters},
         openapi::problems::OnDevice,
     },
-    history::{HEARTBEAT, Inquiry, when::DAY},
     problem::Problem,
 };
 
@@ -48,19 +49,19 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["from", "to", "time_zone", "cursor"], &[])?;
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     let query = Query::Samples {
         devices: vec![subject.target.clone()],
         metrics: Vec::new(),
-        range: input::range(&parameters, backend.shared_now(), DAY)?,
+        range: input::range(&parameters, services.clock.shared(), DAY)?,
         after: parameters.after(input::position)?,
         limit: SAMPLES_MAX,
     };
-    let mut inquiry = Inquiry::new(backend);
+    let mut inquiry = Inquiry::new(services);
     let answer = inquiry.ask(query).await?;
     let has_history = !answer.samples.is_empty() || parameters.one("cursor").is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let samples = &answer.samples;
     let reports = samples.chunk_by(|one, other| one.position == other.position);
@@ -99,14 +100,14 @@ pub(super) async fn daily(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["from", "to", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let range = input::range(&parameters, backend.shared_now(), 30 * DAY)?;
+    let services = &context.services;
+    let range = input::range(&parameters, services.clock.shared(), 30 * DAY)?;
     let zone = input::zone(&parameters)?;
     let runs = match zone {
         Some(_) => input::in_steps(&parameters, range, DAY)?.1,
         None => vec![(input::aligned(range, DAY), DAY)],
     };
-    let (mut inquiry, mut all) = (Inquiry::new(backend), Answer::default());
+    let (mut inquiry, mut all) = (Inquiry::new(services), Answer::default());
     add_runs(
         &mut inquiry,
         &mut all,
@@ -117,7 +118,7 @@ pub(super) async fn daily(
     let (buckets, zone) = (all.buckets, zone.unwrap_or_default());
     let has_history = !buckets.is_empty();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let days = buckets.chunk_by(|one, other| one.at == other.at);
     let days = HeartbeatDays {

@@ -7,12 +7,11 @@ use umbel_core::{
 };
 use umbel_history::{Position, TimeRange};
 
-use super::steps::{self, Run};
-use crate::{
-    api::input::Parameters,
-    history::when::{self, DAY, HOUR, MINUTE, SECOND},
-    problem::Problem,
+use super::{
+    steps::{self, Run},
+    time_range::{self, DAY, HOUR, MINUTE, SECOND, TIMES},
 };
+use crate::{api::input::Parameters, problem::Problem};
 
 /// Most steps of one series.
 const STEPS_MAX: u64 = 10_000;
@@ -88,8 +87,8 @@ pub(crate) fn time(
 ) -> Result<Option<Timestamp>, Problem> {
     let zone = zone(parameters)?.unwrap_or_default();
     let read = parameters.one(name).map(|text| {
-        when::time(text, &zone, now).ok_or_else(|| {
-            let detail = format!("`{name}` must be {}", when::TIMES);
+        time_range::time(text, &zone, now).ok_or_else(|| {
+            let detail = format!("`{name}` must be {}", TIMES);
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     });
@@ -134,7 +133,7 @@ pub(super) fn step(
         let step = AUTO_STEPS.into_iter().find(|step| *step >= least);
         return Ok(Some(step.unwrap_or_else(|| least.next_multiple_of(DAY))));
     }
-    let step = when::span(text).or_else(|| when::span(&format!("{text}s")));
+    let step = time_range::span(text).or_else(|| time_range::span(&format!("{text}s")));
     let step = step.filter(|step| *step > 0 && step % SECOND == 0);
     step.map(Some).ok_or_else(|| {
         let detail = "`step` must be whole seconds, like 10s, 5m, 1h or 1d, or `auto`, or `raw`";

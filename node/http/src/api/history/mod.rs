@@ -9,6 +9,7 @@ mod presence;
 mod series;
 mod steps;
 mod targets;
+pub(crate) mod time_range;
 mod timeline;
 
 use super::routes::{Route, routes};

@@ -1,34 +1,13 @@
 //! What devices measured, and what happened to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
 use umbel_core::device::Presence;
 use umbel_history::{Entry, Event, Sample, Standing, Summary};
+use umbel_services::{devices::State, history::Gaps, time::Moment};
 use utoipa::ToSchema;
-
-use crate::{api::devices::model::State, time::Moment};
-
-/// The data that is missing from a response.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
-#[schema(as = HistoryGaps)]
-pub(crate) struct Gaps {
-    /// Nodes that did not respond. Their data is missing from this response.
-    pub(crate) missing_nodes: BTreeSet<u64>,
-    /// Nodes that could not read all of their files. Their logs name the files.
-    pub(crate) damaged_nodes: BTreeSet<u64>,
-    /// Present and `true` if some metrics are omitted because a device has too many. You can request them by name.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schema(required = false)]
-    pub(crate) truncated: bool,
-}
-
-impl Gaps {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.missing_nodes.is_empty() && self.damaged_nodes.is_empty() && !self.truncated
-    }
-}
 
 /// The average, minimum, maximum and count of some samples.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]

@@ -8,12 +8,14 @@ use axum::{
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
 use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Standing, TimeRange};
+use umbel_services::{access::Scope, devices, history::Inquiry};
 
 use super::{
     input::{self, During, Steps},
     model::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     steps::Run,
     targets::{Fleet, Subject, targets},
+    time_range::{DAY, SECOND},
 };
 use crate::{
     api::{
@@ -21,11 +23,6 @@ use crate::{
         devices::filter::{Wanted, Which, filter},
         input::{DevicePath, Paging, Parameters},
         openapi::problems::{Always, OnDevice},
-    },
-    auth::Scope,
-    history::{
-        Inquiry,
-        when::{DAY, SECOND},
     },
     problem::Problem,
 };
@@ -50,7 +47,7 @@ struct At {
 struct Was {
     /// Only devices that had this state at that time. All other filters apply to the current state.
     #[param(required = false)]
-    was: crate::api::devices::model::State,
+    was: devices::State,
 }
 
 /// Get the presence of a device at a given time.
@@ -70,18 +67,18 @@ pub(super) async fn of_device(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["at", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let at = moment(&parameters, backend.shared_now())?;
-    let view = backend.device(&subject.id).await?;
+    let services = &context.services;
+    let at = moment(&parameters, services.clock.shared())?;
+    let view = services.devices.get(&subject.id).await?;
     let query = Query::FirstChanges {
         devices: Devices::Named(vec![subject.target.clone()]),
         after: at,
     };
-    let mut inquiry = Inquiry::new(backend);
+    let mut inquiry = Inquiry::new(services);
     let change = inquiry.ask(query).await?.first_changes.into_values().next();
     let has_history = change.is_some() || view.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let past = PastDevice {
         at: at.into(),
@@ -112,23 +109,23 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     let own = ["at", "time_zone", "was", "limit", "cursor"];
-    let filter = filter(&parameters, &own, backend.catalog())?;
+    let filter = filter(&parameters, &own, &services.catalog)?;
     let (at, limit) = (
-        moment(&parameters, backend.shared_now())?,
+        moment(&parameters, services.clock.shared())?,
         parameters.limit()?,
     );
     let was = parameters.one("was").map(|word| {
         let detail = "the state must be one of never, online, stale, offline";
-        crate::api::devices::model::presence(word)
+        devices::presence(word)
             .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
     let was = was.transpose()?;
     let mut fleet = Fleet::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
-    let (mut inquiry, mut found) = (Inquiry::new(backend), Vec::new());
+    let (mut inquiry, mut found) = (Inquiry::new(services), Vec::new());
     for _ in 0..LOOKS {
-        let Some(devices) = fleet.next(backend, &scope).await? else {
+        let Some(devices) = fleet.next(services, &scope).await? else {
             break;
         };
         let query = Query::FirstChanges {
@@ -175,12 +172,12 @@ pub(super) async fn outages(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let now = backend.shared_now();
+    let services = &context.services;
+    let now = services.clock.shared();
     let filter = filter(
         &parameters,
         &["from", "to", "time_zone", "step"],
-        backend.catalog(),
+        &services.catalog,
     )?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::some_step(&parameters, range)?;
@@ -189,21 +186,21 @@ pub(super) async fn outages(
         .into_iter()
         .map(|run| (run, Answer::default()))
         .collect();
-    let (mut inquiry, mut offline) = (Inquiry::new(backend), 0);
+    let (mut inquiry, mut offline) = (Inquiry::new(services), 0);
     if scope.is_whole() && is_everybody(&filter) {
         let filter = Filter {
             presences: vec![Presence::Offline],
             ..Filter::default()
         };
-        let counted = backend.tally(filter, None).await?;
+        let counted = services.devices.tally(filter, None).await?;
         if !counted.missing.is_empty() {
             return Err(umbel_actors::Refused::Unavailable.into());
         }
         offline = counted.tally.count;
         add_outages(&mut inquiry, &mut all, Devices::Share(KeyRange::ALL)).await?;
     } else {
-        let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
-        while let Some(devices) = fleet.next(backend, &scope).await? {
+        let mut fleet = Fleet::bounded(services, filter, &scope).await?;
+        while let Some(devices) = fleet.next(services, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
             offline += devices.iter().filter(is_offline).count() as u64;
             let devices = Devices::Named(targets(&devices, &scope));

@@ -6,12 +6,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
+use umbel_services::{access::Scope, history::Inquiry};
 
 use super::{
     input::{self, Cursor, During, SAMPLES_MAX, Steps},
     model::{Metric, Metrics, Point, Series},
     steps::Run,
     targets::{Fleet, Subject, targets},
+    time_range::{DAY, HOUR, SECOND},
 };
 use crate::{
     api::{
@@ -19,11 +21,6 @@ use crate::{
         devices::filter::{Wanted, Which, filter},
         input::{DevicePath, Parameters},
         openapi::problems::{Always, OnDevice},
-    },
-    auth::Scope,
-    history::{
-        Inquiry,
-        when::{DAY, HOUR, SECOND},
     },
     problem::Problem,
 };
@@ -62,13 +59,13 @@ pub(super) async fn of_device(
         &["metric", "from", "to", "time_zone", "step", "cursor"],
         &[],
     )?;
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     let metric = input::metric(&parameters)?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let after = parameters.after(input::position)?;
     let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
-    let (mut inquiry, mut answer) = (Inquiry::new(backend), Answer::default());
+    let (mut inquiry, mut answer) = (Inquiry::new(services), Answer::default());
     let range = if let Some(step) = step {
         let (range, runs) = input::in_steps(&parameters, range, step)?;
         add_runs(&mut inquiry, &mut answer, (&devices, &metrics), &runs).await?;
@@ -88,7 +85,7 @@ pub(super) async fn of_device(
     let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
     let has_history = !points.is_empty() || after.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let next = answer.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| Series {
@@ -120,16 +117,16 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
+    let services = &context.services;
     let own = ["metric", "from", "to", "time_zone", "step"];
-    let filter = filter(&parameters, &own, backend.catalog())?;
+    let filter = filter(&parameters, &own, &services.catalog)?;
     let metric = input::metric(&parameters)?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::some_step(&parameters, range)?;
     let (range, runs) = input::in_steps(&parameters, range, step)?;
-    let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
-    let (mut inquiry, mut all, mut count) = (Inquiry::new(backend), Answer::default(), 0);
-    while let Some(devices) = fleet.next(backend, &scope).await? {
+    let mut fleet = Fleet::bounded(services, filter, &scope).await?;
+    let (mut inquiry, mut all, mut count) = (Inquiry::new(services), Answer::default(), 0);
+    while let Some(devices) = fleet.next(services, &scope).await? {
         count += devices.len();
         let (devices, metrics) = (targets(&devices, &scope), [metric.clone()]);
         add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
@@ -164,12 +161,12 @@ pub(super) async fn metrics_of_device(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["from", "to", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let range = input::range(&parameters, backend.shared_now(), 7 * DAY)?;
+    let services = &context.services;
+    let range = input::range(&parameters, services.clock.shared(), 7 * DAY)?;
     let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
     let has_history = !metrics.items.is_empty();
     subject
-        .is_known(backend, has_history, &metrics.gaps)
+        .is_known(services, has_history, &metrics.gaps)
         .await?;
     Ok(Json(metrics).into_response())
 }
@@ -190,10 +187,10 @@ pub(super) async fn metrics_of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let filter = filter(&parameters, &["from", "to", "time_zone"], backend.catalog())?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
-    let devices = Fleet::new(filter, None).next(backend, &scope).await?;
+    let services = &context.services;
+    let filter = filter(&parameters, &["from", "to", "time_zone"], &services.catalog)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
+    let devices = Fleet::new(filter, None).next(services, &scope).await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);
     Ok(Json(metrics(&context, devices, range).await?).into_response())
 }
@@ -203,7 +200,7 @@ async fn metrics(
     devices: Vec<Target>,
     range: TimeRange,
 ) -> Result<Metrics, Problem> {
-    let mut inquiry = Inquiry::new(context.backend.as_ref());
+    let mut inquiry = Inquiry::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
     let query = together(devices, Vec::new(), range, input::length(range));

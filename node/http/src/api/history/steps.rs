@@ -3,7 +3,7 @@
 use umbel_core::{time::Timestamp, zone::Zone};
 use umbel_history::TimeRange;
 
-use crate::history::when::DAY;
+use super::time_range::DAY;
 
 /// 1970 began on a Thursday.
 const FIRST_MONDAY: u64 = 4 * DAY;
@@ -46,7 +46,7 @@ pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::when::HOUR;
+    use crate::api::history::time_range::HOUR;
 
     fn runs(zone: &str, from: &str, to: &str, step: u64) -> Vec<String> {
         let [from, to] = [from, to].map(|text| Timestamp::parse(text).unwrap());

@@ -7,16 +7,15 @@ use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{ids::DeviceId, time::Timestamp};
 use umbel_history::Target;
+use umbel_services::{Services, access::Scope, history::Gaps};
 
-use super::model::Gaps;
 use crate::{
     api::{
         Context,
         input::{DevicePath, Segments},
     },
-    auth::{Asker, Scope},
+    auth::Asker,
     limits::PAGE_MAX,
-    port::Backend,
     problem::Problem,
 };
 
@@ -37,13 +36,13 @@ impl FromRequestParts<Context> for Subject {
         let scope = Scope::from_request_parts(parts, context).await?;
         let asker = parts.extensions.get::<Asker>();
         let is_itself = asker.is_some_and(|asker| asker.caller().is_some());
-        Self::new(context.backend.as_ref(), id, &scope, is_itself).await
+        Self::new(&context.services, id, &scope, is_itself).await
     }
 }
 
 impl Subject {
     pub(super) async fn new(
-        backend: &dyn Backend,
+        services: &Services,
         id: DeviceId,
         scope: &Scope,
         is_itself: bool,
@@ -51,7 +50,11 @@ impl Subject {
         let since = if scope.is_whole() && !is_itself {
             Timestamp::default()
         } else {
-            let view = backend.device(&id).await?.filter(|view| scope.has(view));
+            let view = services
+                .devices
+                .get(&id)
+                .await?
+                .filter(|view| scope.has(view));
             let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
             view.record.created_at
         };
@@ -65,11 +68,14 @@ impl Subject {
     /// A name that has neither a device nor a history was mistyped.
     pub(super) async fn is_known(
         &self,
-        backend: &dyn Backend,
+        services: &Services,
         has_history: bool,
         gaps: &Gaps,
     ) -> Result<(), Problem> {
-        if !has_history && gaps.is_empty() && matches!(backend.device(&self.id).await, Ok(None)) {
+        if !has_history
+            && gaps.is_empty()
+            && matches!(services.devices.get(&self.id).await, Ok(None))
+        {
             return Err(Problem::not_found("device", self.id.as_str()));
         }
         Ok(())
@@ -94,11 +100,14 @@ impl Fleet {
 
     /// The same, if they are not too many to be read for one answer.
     pub(super) async fn bounded(
-        backend: &dyn Backend,
+        services: &Services,
         filter: Filter,
         scope: &Scope,
     ) -> Result<Self, Problem> {
-        let counted = backend.tally(scope.narrow(filter.clone()), None).await?;
+        let counted = services
+            .devices
+            .tally(scope.narrow(filter.clone()), None)
+            .await?;
         let count = counted.tally.count;
         if count > DEVICES_MAX {
             let detail = format!(
@@ -117,12 +126,15 @@ impl Fleet {
 
     pub(super) async fn next(
         &mut self,
-        backend: &dyn Backend,
+        services: &Services,
         scope: &Scope,
     ) -> Result<Option<Vec<DeviceView>>, Problem> {
         while !self.is_at_end {
             let filter = scope.narrow(self.filter.clone());
-            let mut page = backend.devices(filter, self.after.take(), PAGE_MAX).await?;
+            let mut page = services
+                .devices
+                .list(filter, self.after.take(), PAGE_MAX)
+                .await?;
             page.devices.retain(|device| scope.has(device));
             self.is_at_end = page.next.is_none();
             self.after = page.next;

@@ -3,6 +3,7 @@
 use axum::{extract::State, response::Response};
 use umbel_core::time::Timestamp;
 use umbel_history::{Entry, Kind, Query, TimeRange};
+use umbel_services::history::{Inquiry, too_large};
 
 use super::{
     input::{self, During},
@@ -15,7 +16,6 @@ use crate::{
         input::{DevicePath, Paging, Parameters},
         openapi::problems::OnDevice,
     },
-    history::{Inquiry, too_large},
     problem::Problem,
 };
 
@@ -77,15 +77,15 @@ pub(super) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["from", "to", "time_zone", "limit", "cursor"], &["kind"])?;
-    let backend = context.backend.as_ref();
-    let mut range: TimeRange = input::range(&parameters, backend.shared_now(), u64::MAX)?;
+    let services = &context.services;
+    let mut range: TimeRange = input::range(&parameters, services.clock.shared(), u64::MAX)?;
     if parameters.one("to").is_none() {
         // Also the events of a device whose clock is ahead.
         range.to = Timestamp::from_millis(u64::MAX);
     }
     let (kinds, place) = (kinds(&parameters)?, parameters.after(Place::parse)?);
     let shown = place.map_or(0, |place| usize::from(place.shown));
-    let (mut inquiry, mut limit) = (Inquiry::new(backend), parameters.limit()?);
+    let (mut inquiry, mut limit) = (Inquiry::new(services), parameters.limit()?);
     let mut entries = loop {
         let query = Query::Timeline {
             device: subject.target.clone(),
@@ -97,12 +97,12 @@ pub(super) async fn list(
         match inquiry.try_ask(query).await? {
             Some(answer) => break answer.entries,
             None if limit > 1 => limit = limit.div_ceil(4),
-            None => return Err(too_large()),
+            None => return Err(too_large().into()),
         }
     };
     let has_history = !entries.is_empty() || place.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let is_shown = |entry: &&Entry| place.is_some_and(|at| at.times == (entry.at, entry.received));
     let shown = entries.iter().take(shown).take_while(is_shown).count();

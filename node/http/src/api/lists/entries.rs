@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_actors::remote::list_sync::{Changed, Entry};
 use umbel_core::access::{Area, Verb};
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use super::{SiteList, WhichList, check_reach, checked_id, entry::Enrollment};
@@ -21,9 +22,8 @@ use crate::{
         openapi::problems::{OnOne, OnWrite},
     },
     audit::Change,
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 /// Changes in one request: they are one entry of the log.

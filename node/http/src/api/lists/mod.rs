@@ -13,6 +13,7 @@ use umbel_core::{
     access::Verb,
     list_sync::{FACES, ListId, check_id, check_name},
 };
+use umbel_services::access::Scope;
 
 pub(super) use self::status::is_in_dev_mode;
 use super::{
@@ -20,10 +21,7 @@ use super::{
     input::{Parameters, Segments, SitePath},
     routes::{Route, routes},
 };
-use crate::{
-    auth::Scope,
-    problem::{Kind, Problem},
-};
+use crate::problem::{Kind, Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -71,7 +69,8 @@ fn list_name(parameters: &Parameters) -> Result<String, Problem> {
 fn lists(context: &Context) -> Result<Lists, Problem> {
     let detail = "enrollment lists require release 0.2 or later on every node";
     context
-        .backend
+        .services
+        .fleet
         .lists()
         .ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }

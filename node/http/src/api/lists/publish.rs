@@ -9,6 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
 use umbel_core::list_sync::ListId;
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{WhichList, check_reach, list_name, lists, status};
@@ -20,7 +21,6 @@ use crate::{
         openapi::problems::OnChange,
     },
     audit::Change,
-    auth::Scope,
     limits::PAGE_MAX,
     problem::Problem,
 };
@@ -116,9 +116,11 @@ pub(super) async fn publish(
 async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
     let (mut after, mut notified) = (None, 0);
     while *budget > 0 {
-        let page = context
-            .backend
-            .devices(status::devices_of(list), after, PAGE_MAX.min(*budget));
+        let page =
+            context
+                .services
+                .devices
+                .list(status::devices_of(list), after, PAGE_MAX.min(*budget));
         let Ok(page) = page.await else { break };
         *budget = budget.saturating_sub(page.devices.len());
         let ids = page

@@ -124,7 +124,7 @@ pub(super) async fn of_device(
     parameters: Parameters,
 ) -> Result<Json<DeviceSyncState>, Problem> {
     let name = list_name(&parameters)?;
-    let device = context.backend.device(&id).await?;
+    let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let told = read(&context, &id, &name).await?;
     let source = source(&device, told.source.model.clone())?;
@@ -170,8 +170,9 @@ pub(super) async fn of_site(
 ) -> Result<Response, Problem> {
     let after = parameters.after(|key| DeviceId::parse(key).ok())?;
     let page = context
-        .backend
-        .devices(devices_of(&list.id), after, parameters.limit()?)
+        .services
+        .devices
+        .list(devices_of(&list.id), after, parameters.limit()?)
         .await?;
     let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
     let issuer = list.lists.issuer().await?;
@@ -230,7 +231,8 @@ pub(crate) fn is_in_dev_mode(device: &DeviceView) -> bool {
 /// What a device was told last; nothing, if its shadow does not say.
 pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result<Status, Problem> {
     let Reply::Accepted(answer) = context
-        .backend
+        .services
+        .devices
         .shadow(id, request(list, Verb::Get, Bytes::new()))
         .await?
     else {
@@ -282,7 +284,7 @@ pub(super) async fn prompt(
 
 async fn update(context: &Context, id: &DeviceId, list: &str, state: Value) -> Result<(), Problem> {
     let request = request(list, Verb::Update, body::bytes(&json!({ "state": state })));
-    match context.backend.shadow(id, request).await? {
+    match context.services.devices.shadow(id, request).await? {
         Reply::Accepted(_) => Ok(()),
         Reply::Rejected(why) => Err(Problem::new(Kind::Conflict).with_detail(format!(
             "the shadow `enrollment-{list}` of {id}: {}",

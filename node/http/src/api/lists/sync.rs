@@ -17,14 +17,14 @@ use umbel_core::{
     ids::DeviceId,
     list_sync::{FACES, ListId, Source, is_for},
 };
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use super::{WhichList, entry::Enrollment, list_name, lists, status};
 use crate::{
     api::{Context, body, input::Parameters, openapi::problems::OnChange},
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 /// How an answer ends, after its additions.
@@ -118,7 +118,7 @@ pub(super) async fn sync(
     let (diff, summary) = lists
         .diff(&list, continues.then_some(since), source.model.clone())
         .await?;
-    let now = context.backend.now();
+    let now = context.services.clock.wall();
     let mut after = before.after(source.clone(), since, &diff, now);
     after.checksum = Some(summary.checksum.clone());
     let answer = body::bytes(&EnrollmentSync {
@@ -188,8 +188,9 @@ async fn who(
             .with_detail("`device_id` does not match the device of the certificate"));
     }
     let device = context
-        .backend
-        .device(&id)
+        .services
+        .devices
+        .get(&id)
         .await?
         .filter(|device| Scope(reach).has(device));
     Ok((

@@ -11,6 +11,7 @@ use axum::{
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
+use umbel_services::feed::Event;
 use utoipa::OpenApi;
 
 use self::security::Proofs;
@@ -26,7 +27,7 @@ use crate::problem::{Kind, Problem, ProblemBody};
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
         contact(name = "Umbel")
     ),
-    components(schemas(ProblemBody, super::feed::model::Event, super::fleet::model::Digest, faces::errors::FaceError)),
+    components(schemas(ProblemBody, Event, super::fleet::model::Digest, faces::errors::FaceError)),
     modifiers(&Proofs),
     // On the machine of a node nothing has to be shown.
     security((), ("token" = []), ("session" = [], "csrf" = [])),

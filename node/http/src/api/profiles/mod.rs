@@ -17,6 +17,7 @@ use umbel_core::{
     profile::{CommandRule, Profile, Trial},
     stream::F2_SENSORS,
 };
+use umbel_services::access::Principal;
 use utoipa::ToSchema;
 
 use super::{
@@ -27,7 +28,7 @@ use super::{
     routes::{Route, routes},
     streams::{decode_frame, trial_payload},
 };
-use crate::{audit::Change, auth::Principal, problem::Problem};
+use crate::{audit::Change, problem::Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![attempt, of_device]
@@ -108,7 +109,7 @@ async fn attempt(
     let tried = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
         let client = trial.client.as_deref().map(ClientId::parse).transpose();
         let client = client.map_err(|error| error.to_string())?;
-        let (payload, now) = (Bytes::from(payload), context.backend.now());
+        let (payload, now) = (Bytes::from(payload), context.services.clock.wall());
         let tried = profile.trial(&trial.topic, payload.clone(), client, now);
         Ok((
             tried,
@@ -211,7 +212,7 @@ async fn of_device(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
 ) -> Result<Json<DeviceProfile>, Problem> {
-    let view = context.backend.device(&id).await?;
+    let view = context.services.devices.get(&id).await?;
     let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
     let profile = profiles.of(&view.record.attributes);

@@ -11,12 +11,15 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
 use umbel_core::ids::DeviceId;
 use umbel_pki::Bearer;
+use umbel_services::{
+    access::{Principal, Scope, of_address},
+    provisioning::enrolment::Proof,
+};
 
-use super::{Proof, signers};
 use crate::{
     api::Context,
     audit::About,
-    auth::{self, Asker, Principal, Scope, of_address},
+    auth::Asker,
     problem::{Kind, Problem},
     server::{Origin, Peer},
 };
@@ -76,7 +79,7 @@ impl Visit {
         }
         let refused = |kind, why: String| Problem::new(kind).with_detail(why);
         let Some(bearer) = leaf.as_ref().and_then(|leaf| Bearer::of(leaf).ok()) else {
-            if let auth::Proof::Token(name) = &self.principal.by {
+            if let umbel_services::access::Proof::Token(name) = &self.principal.by {
                 return Err(refused(
                     Kind::Forbidden,
                     format!("token:{name} has no permission to write devices"),
@@ -95,7 +98,7 @@ impl Visit {
             return Err(refused(Kind::TooManyRequests, why).retry_after(wait));
         }
         self.account = Some(account);
-        let judged = signers(self.context.backend.as_ref())?.judge_bootstrap(&self.chain);
+        let judged = self.context.services.issuer.judge_bootstrap(&self.chain);
         judged.map_err(|why| refused(Kind::Unauthorized, why))?;
         Ok(Proof::Bootstrap(leaf))
     }

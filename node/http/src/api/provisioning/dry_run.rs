@@ -15,15 +15,17 @@ use umbel_core::{
     provisioning::{Described, Said},
 };
 use umbel_pki::{certificate_id, template_parameters};
+use umbel_services::{
+    access::Scope,
+    certificates::{CertificateIssuer, Door, policies::names},
+    provisioning::enrolment::{Declined, Proof, decide},
+};
 use utoipa::ToSchema;
 
-use super::{Proof, claim::Declined, decide, signers};
 use crate::{
     api::{Context, body, input::Segments, openapi::problems::OnChange},
     audit::Change,
-    auth::{Asker, Scope},
-    enrolment::{Door, Enrolment},
-    policies::names,
+    auth::Asker,
     problem::{Kind, Problem},
 };
 
@@ -125,12 +127,12 @@ pub(crate) async fn attempt(
 ) -> Result<(Extension<Change>, Json<Tried>), Problem> {
     let attempt: Attempt = body::shape(&headers, &body)?;
     let mut found = None;
-    context.backend.catalog().read(&mut |catalog| {
+    context.services.catalog.read(|catalog| {
         let template = catalog.get(Resource::Template, &name);
         found = template.and_then(|template| Template::of(template));
     });
     let template = found.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
-    let signers = signers(context.backend.as_ref())?;
+    let signers = &context.services.issuer;
     // The right to the route is one to templates.
     let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
     let chain = attempt
@@ -207,7 +209,7 @@ fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
 }
 
 /// Whether the hook of a template is somebody whom this node can ask.
-fn unasked(signers: &dyn Enrolment, template: &Template) -> Option<Hindrance> {
+fn unasked(signers: &CertificateIssuer, template: &Template) -> Option<Hindrance> {
     let hook = template.hook.as_deref()?;
     let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
     (!signers.has_hook(hook)).then(|| Hindrance::new("InvocationError", why))
@@ -220,14 +222,14 @@ async fn outlook(
     described: Described,
 ) -> Result<(Outlook, Option<Hindrance>), Problem> {
     let thing = described.thing;
-    let current = context.backend.device(&thing.name).await?;
+    let current = context.services.devices.get(&thing.name).await?;
     if current.as_ref().is_some_and(|device| !scope.has(device)) {
         let detail = "the resulting device is outside your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     let (device, said) = ((&thing.name, current.as_ref()), Said::from(&thing));
     let decided = decide(
-        context.backend.as_ref(),
+        &context.services,
         &Proof::Bootstrap(None),
         device,
         &said,

@@ -20,11 +20,14 @@ use umbel_core::{
     provisioning::Said,
 };
 use umbel_pki::{SigningRequest, certificates_only};
+use umbel_services::{
+    access::{Proof, Scope},
+    provisioning::enrolment::{Declined, Paper, Wish, enrol},
+};
 
-use super::{Paper, Wish, attempt::Visit, claim::Declined, enrol, signers};
+use super::attempt::Visit;
 use crate::{
     api::Context,
-    auth::{self, Scope},
     problem::{Kind, Problem},
 };
 
@@ -48,7 +51,7 @@ async fn authorities(
     State(context): State<Context>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let authorities = signers(context.backend.as_ref())?.authorities();
+    let authorities = context.services.issuer.authorities();
     Ok(bundle(&headers, &authorities, "application/pkcs7-mime"))
 }
 
@@ -73,7 +76,7 @@ async fn signed(
         visit.principal = visit.context.gatekeeper.token(&token)?;
     }
     // A browser adds the cookie of a session by itself, also for another site's page.
-    let reach = if matches!(visit.principal.by, auth::Proof::Token(_)) {
+    let reach = if matches!(visit.principal.by, Proof::Token(_)) {
         visit.principal.rights.reach(Area::Devices, Verb::Write)
     } else {
         Reach::Nothing
@@ -98,7 +101,7 @@ async fn signed(
         said: Said::default(),
         door: "est",
     };
-    let enrolled = enrol(&visit.context.backend, &proof, wish).await?;
+    let enrolled = enrol(&visit.context.services, &proof, wish).await?;
     let certificate = [enrolled.certificate.der];
     let kind = "application/pkcs7-mime; smime-type=certs-only";
     Ok(bundle(headers, &certificate, kind))

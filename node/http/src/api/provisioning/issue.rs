@@ -14,9 +14,15 @@ use rustls::{
 use serde::{Deserialize, Serialize};
 use umbel_core::provisioning::Said;
 use umbel_pki::{SigningRequest, certificate_id, has_signed, pem, server_names};
+use umbel_services::{
+    access::Principal,
+    certificates::{Door, Unsigned},
+    provisioning::enrolment::{Paper, Proof, Wish, enrol},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
-use super::{Paper, Proof, Wish, enrol, signers, wrong_request};
+use super::wrong_request;
 use crate::{
     api::{
         Context,
@@ -24,11 +30,8 @@ use crate::{
         input::{DevicePath, Segments},
         openapi::problems::OnChange,
     },
-    auth::Principal,
-    enrolment::{Door, Unsigned},
     problem::Problem,
     server::layers::without_port,
-    time::Moment,
 };
 
 /// A request for a device certificate.
@@ -121,8 +124,8 @@ pub(crate) async fn issue(
     headers: HeaderMap,
     Shape(CertificateRequest { csr }): Shape<CertificateRequest>,
 ) -> Result<Response, Problem> {
-    let signers = signers(context.backend.as_ref())?;
-    let device = context.backend.device(&id).await?;
+    let signers = &context.services.issuer;
+    let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let (request, private_key) = if let Some(csr) = csr {
         let request = SigningRequest::read(csr.as_bytes());
@@ -148,7 +151,7 @@ pub(crate) async fn issue(
         door: Door::Register.word(),
     };
     let proof = Proof::Person(principal.rights);
-    let certificate = enrol(&context.backend, &proof, wish).await?.certificate;
+    let certificate = enrol(&context.services, &proof, wish).await?.certificate;
     let endpoint = |port| MqttEndpoint::new((host(&uri, &headers), port), &chain, &cas);
     let issued = IssuedCertificate {
         id: certificate_id(&certificate.der).to_string(),

@@ -2,6 +2,7 @@
 
 use axum::{extract::State, response::Response};
 use umbel_core::audit::{Filter, Stamp};
+use umbel_services::{access::Scope, certificates::Door};
 
 use super::model::{ProvisioningEntry, ProvisioningLog};
 use crate::{
@@ -11,8 +12,6 @@ use crate::{
         input::{Paging, Parameters},
         openapi::problems::Always,
     },
-    auth::Scope,
-    enrolment::Door,
     problem::Problem,
 };
 
@@ -45,7 +44,7 @@ pub(crate) async fn list(
     };
     let (before, limit) = (parameters.after(Stamp::parse)?, parameters.limit()?);
     let page = audit::page(&context, &filter, before, limit).await?;
-    let entries = scope.only(context.backend.as_ref(), page.entries, |entry| {
+    let entries = scope.only(&context.services, page.entries, |entry| {
         entry.device.as_deref().unwrap_or_default()
     });
     let items = entries

@@ -3,9 +3,8 @@
 use serde::Serialize;
 use serde_json::Value;
 use umbel_core::audit::{Entry, Proof};
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// A page of the provisioning log, newest first.
 #[derive(Debug, Serialize, ToSchema)]

@@ -16,9 +16,14 @@ use umbel_core::{
     provisioning::Said,
 };
 use umbel_pki::{SigningRequest, pem};
+use umbel_services::{
+    access::Scope,
+    provisioning::enrolment::{Enrolled, Paper, Wish, enrol},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
-use super::{Enrolled, Paper, Wish, attempt::Visit, enrol, key_of, signers, wrong_request};
+use super::{attempt::Visit, key_of, wrong_request};
 use crate::{
     api::{
         Context, body, configurations,
@@ -26,10 +31,8 @@ use crate::{
         openapi::problems::OnChange,
         shadows,
     },
-    auth::Scope,
     problem::Problem,
     server::layers::without_port,
-    time::Moment,
 };
 
 /// A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`.
@@ -163,10 +166,10 @@ async fn provision(
     let Enrolled {
         certificate,
         is_renewal,
-    } = enrol(&context.backend, &proof, wish).await?;
+    } = enrol(&context.services, &proof, wish).await?;
     report(context, &device, &body).await?;
-    let config = configurations::first(context.backend.as_ref(), &device).await;
-    let signers = signers(context.backend.as_ref())?;
+    let config = configurations::first(&context.services, &device).await;
+    let signers = &context.services.issuer;
     let trusted: String = signers.authorities().iter().map(pem).collect();
     let path = format!("/api/v1/devices/{device}");
     let host = headers

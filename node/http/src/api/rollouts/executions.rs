@@ -22,6 +22,7 @@ use umbel_core::{
     json::Json as Value,
     time::{Timestamp, parse_span},
 };
+use umbel_services::access::Principal;
 
 use super::model::{Execution, Executions, NewCommand};
 use crate::{
@@ -35,7 +36,6 @@ use crate::{
         routes::{Route, routes},
     },
     audit::Change,
-    auth::Principal,
     problem::{Kind, Problem},
 };
 
@@ -100,7 +100,9 @@ async fn send(
     let name = named("#/name", &said.name)?;
     let id = named(
         "#/id",
-        &said.id.map_or_else(|| new_id(context.backend.now()), Ok)?,
+        &said
+            .id
+            .map_or_else(|| new_id(context.services.clock.wall()), Ok)?,
     )?;
     if read(&context, |catalog| catalog.is_deprecated(&name)) {
         return Err(
@@ -252,7 +254,8 @@ async fn ask(
     request: Request,
 ) -> Result<Json<Execution>, Problem> {
     let mut reply = context
-        .backend
+        .services
+        .fleet
         .executions()?
         .request(&device.into(), request)
         .await??;
@@ -293,7 +296,7 @@ pub(crate) async fn page(
         after: parameters.after(|key| Some(key.to_owned()))?,
         limit: parameters.limit()?,
     };
-    let page = context.backend.executions()?.list(listing).await?;
+    let page = context.services.fleet.executions()?.list(listing).await?;
     let items = page.executions.into_iter().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
 }

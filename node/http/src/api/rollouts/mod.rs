@@ -9,6 +9,7 @@ use umbel_core::{
     ids::ClientId,
     rollout::{Cancel, Order, Rollout, Steer},
 };
+use umbel_services::access::{Principal, Scope, visibility::is_visible};
 
 use self::{
     executions::ByStatus,
@@ -22,11 +23,7 @@ use super::{
     openapi::problems::{OnChange, OnOne},
     routes::{Route, routes},
 };
-use crate::{
-    auth::{Principal, Scope},
-    problem::Problem,
-    visibility::is_visible,
-};
+use crate::problem::Problem;
 
 pub(super) mod executions;
 pub(super) mod model;
@@ -67,14 +64,16 @@ async fn status(
 ) -> Result<Json<RolloutStatus>, Problem> {
     let rollout = find_visible(&context, &scope, &name).await?;
     let mut observed = None;
-    if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions()) {
+    if let (Reach::Everything, Ok(executions)) =
+        (sight(&principal), context.services.fleet.executions())
+    {
         let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
         observed = progress.first().map(|progress| progress.observed);
     }
     Ok(Json(RolloutStatus::new(
         &rollout,
         observed,
-        context.backend.shared_now(),
+        context.services.clock.shared(),
     )))
 }
 
@@ -182,7 +181,7 @@ async fn steer(
             return Ok(Json(RolloutStatus::new(
                 &rollout,
                 None,
-                context.backend.now(),
+                context.services.clock.wall(),
             )));
         }
     }
@@ -207,12 +206,12 @@ async fn steer(
         conditions: Conditions::default(),
         by: principal.name.to_string(),
     };
-    let changed = context.backend.catalog().change(change).await;
+    let changed = context.services.catalog.change(change).await;
     changed.map_err(|refused| problem(refused, &Conditions::default()))?;
     Ok(Json(RolloutStatus::new(
         &find(context, &name)?,
         None,
-        context.backend.now(),
+        context.services.clock.wall(),
     )))
 }
 
@@ -224,13 +223,7 @@ fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
 async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
     let stored = read(context, |catalog| catalog.get(Kind::Rollout, name).cloned());
     if let Some(stored) = stored
-        && !is_visible(
-            context.backend.as_ref(),
-            scope,
-            (Kind::Rollout, name),
-            &stored,
-        )
-        .await?
+        && !is_visible(&context.services, scope, (Kind::Rollout, name), &stored).await?
     {
         return Err(Problem::not_found("rollout", name.as_str()));
     }
@@ -243,10 +236,11 @@ fn sight(principal: &Principal) -> Reach {
 
 /// How many devices the targets of a rollout are now; `None` while not all owners answer.
 pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
-    let (backend, selector) = (&context.backend, rollout.selector.as_ref());
+    let (services, selector) = (&context.services, rollout.selector.as_ref());
     let mut count = 0;
     if let Some(selector) = selector {
-        let counted = backend
+        let counted = services
+            .devices
             .tally(Filter::default().among(selector), None)
             .await
             .ok()?;
@@ -260,7 +254,10 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
         .filter_map(ClientId::as_device)
         .collect();
     for some in named.chunks(AT_ONCE) {
-        let asked: Vec<_> = some.iter().map(|device| backend.device(device)).collect();
+        let asked: Vec<_> = some
+            .iter()
+            .map(|device| services.devices.get(device))
+            .collect();
         let found = try_join_all(asked).await.ok()?.into_iter().flatten();
         count += found
             .filter(|one| selector.is_none_or(|query| !query.matches(one)))

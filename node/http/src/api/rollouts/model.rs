@@ -9,9 +9,8 @@ use umbel_core::{
     rollout::{Observed, Outcome, Rollout, Step, next_step},
     time::Timestamp,
 };
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// One action applied to many devices in stages. The manual describes the fields of each part.
 #[derive(Deserialize, ToSchema)]

@@ -10,14 +10,13 @@ use umbel_core::{
     catalog::Kind,
     rollout::{Rollout, Rollouts},
 };
+use umbel_services::access::{Principal, Scope, visibility};
 use utoipa::ToSchema;
 
 use super::{model::RolloutStatus, sight};
 use crate::{
     api::{Context, catalog::read, input::Parameters, openapi::problems::Always},
-    auth::{Principal, Scope},
     problem::Problem,
-    visibility,
 };
 
 /// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
@@ -64,18 +63,19 @@ pub(super) async fn statuses(
 ) -> Result<Json<RolloutStatuses>, Problem> {
     let (with_ended, limit) = (parameters.flag("ended")?, parameters.limit()?);
     let mut rollouts = current(&context);
-    let hidden = visibility::hidden(context.backend.as_ref(), &scope, Kind::Rollout).await?;
+    let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
     rollouts.retain(|rollout| !hidden.contains(&rollout.name));
     rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
     let mut progress = Vec::new();
-    if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions())
+    if let (Reach::Everything, Ok(executions)) =
+        (sight(&principal), context.services.fleet.executions())
         && !shown.is_empty()
     {
         progress = executions.progress(&shown).await.unwrap_or_default();
     }
-    let now = context.backend.shared_now();
+    let now = context.services.clock.shared();
     let items = shown.iter().enumerate().map(|(at, rollout)| {
         RolloutStatus::new(rollout, progress.get(at).map(|one| one.observed), now)
     });

@@ -17,8 +17,9 @@ use umbel_core::{
     json::{Json as Value, Members},
     shadow::{Origin, Reply, Request, ShadowError, Verb},
 };
+use umbel_services::devices::CLASSIC;
 
-use self::model::{CLASSIC, Shadow, ShadowSections, ShadowWritten, Shadows};
+use self::model::{Shadow, ShadowSections, ShadowWritten, Shadows};
 use super::{
     Context, body,
     input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
@@ -91,8 +92,9 @@ pub(super) async fn list(
     let after = after.filter(|name| *name != classic.name);
     let room = limit - usize::from(shows_classic);
     let page = context
-        .backend
-        .list_named(&classic.id, after, room.max(1))
+        .services
+        .devices
+        .named_shadows(&classic.id, after, room.max(1))
         .await?;
     let (mut items, next) = if room == 0 {
         let is_more = !page.names.is_empty();
@@ -310,7 +312,11 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
                 Err(problem) => return Err(problem),
             }
         }
-        let page = context.backend.list_named(id, after, PAGE_MAX).await?;
+        let page = context
+            .services
+            .devices
+            .named_shadows(id, after, PAGE_MAX)
+            .await?;
         if page.names.is_empty() {
             return Ok(deleted);
         }
@@ -375,7 +381,11 @@ async fn read(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, 
 
 async fn read_any_copy(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
     let request = request(path, Verb::Get, Bytes::new());
-    let reply = context.backend.shadow_stale(&path.id, request).await?;
+    let reply = context
+        .services
+        .fleet
+        .shadow_stale(&path.id, request)
+        .await?;
     found(told(reply, path))
 }
 
@@ -444,7 +454,10 @@ async fn ask<T: DeserializeOwned>(
     payload: Bytes,
 ) -> Result<T, Problem> {
     let request = request(path, verb, payload);
-    told(context.backend.shadow(&path.id, request).await?, path)
+    told(
+        context.services.devices.shadow(&path.id, request).await?,
+        path,
+    )
 }
 
 fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {

@@ -4,12 +4,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, value::RawValue};
 use utoipa::ToSchema;
 
-/// The classic shadow's name in our API.
-pub(crate) const CLASSIC: &str = "$classic";
-
 /// A page of shadow names.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Shadows {
+pub(crate) struct Shadows {
     /// The names, sorted. The classic shadow, if it exists, is listed first on the first page as `$classic`.
     pub items: Vec<String>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -19,7 +16,7 @@ pub struct Shadows {
 
 /// A shadow document.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct Shadow {
+pub(crate) struct Shadow {
     /// The device ID.
     pub device: String,
     /// The shadow name, or `$classic` for the classic shadow.
@@ -46,7 +43,11 @@ pub struct Shadow {
 /// PUT clears omitted sections.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ShadowSections {
+#[expect(
+    dead_code,
+    reason = "validates and documents the body, which is forwarded as text"
+)]
+pub(crate) struct ShadowSections {
     /// The desired state.
     #[schema(value_type = Option<Object>, required = false)]
     pub desired: Option<Map<String, Value>>,
@@ -57,7 +58,7 @@ pub struct ShadowSections {
 
 /// The result of a shadow write.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct ShadowWritten {
+pub(crate) struct ShadowWritten {
     /// The device ID.
     pub device: String,
     /// The shadow's name.

@@ -8,6 +8,10 @@ use umbel_core::{
     catalog::{Kind, Name},
     sink::{self, Status},
 };
+use umbel_services::{
+    access::{Principal, Scope},
+    sinks::{Gathered, SinkService},
+};
 
 use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
 use super::{
@@ -17,11 +21,7 @@ use super::{
     openapi::problems::OnOne,
     routes::{Route, routes},
 };
-use crate::{
-    auth::{Principal, Scope},
-    problem::{Kind as Trouble, Problem},
-    sinks::{Gathered, Sinks},
-};
+use crate::problem::{Kind as Trouble, Problem};
 
 const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
 
@@ -38,10 +38,10 @@ pub(super) async fn add_status(
 ) {
     // The counts and errors are about all devices.
     let is_asked = kind == Kind::Sink && scope.is_whole() && !resources.is_empty();
-    let Some(sinks) = context.backend.operator().sinks().filter(|_| is_asked) else {
+    if !is_asked {
         return;
-    };
-    let Gathered { mut found, missing } = sinks.statuses().await;
+    }
+    let Gathered { mut found, missing } = context.services.sinks.statuses().await;
     for resource in resources {
         let status = Name::parse(&resource.name).ok();
         let status = status.and_then(|name| found.remove(&name));
@@ -177,9 +177,9 @@ async fn delete(
 }
 
 /// Who to ask about a sink, if there is one of this name.
-fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a dyn Sinks, Problem> {
+fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Problem> {
     let is_there = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
-    let sinks = context.backend.operator().sinks().filter(|_| is_there);
+    let sinks = is_there.then_some(&context.services.sinks);
     sinks.ok_or_else(|| Problem::not_found("sink", name.as_str()))
 }
 

@@ -7,9 +7,8 @@ use umbel_core::{
     ids::NodeId,
     sink::{self, State},
 };
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// An external destination for reports and messages. If the description of a field names sink types, it applies only to those.
 #[derive(Deserialize, ToSchema)]

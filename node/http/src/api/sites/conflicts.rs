@@ -9,6 +9,10 @@ use umbel_core::{
     ids::DeviceId,
     site_sync::{Conflict, Item, Side},
 };
+use umbel_services::{
+    access::{Principal, Scope},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::site_links;
@@ -18,9 +22,7 @@ use crate::{
         input::{Paging, Parameters, Segments, SitePath},
         openapi::problems::OnOne,
     },
-    auth::{Principal, Scope},
     problem::{Kind, Problem},
-    time::Moment,
 };
 
 /// Conflict filters.

@@ -16,6 +16,12 @@ use umbel_core::{
     site_sync::{Pace, Role},
     time::Timestamp,
 };
+use umbel_services::{
+    access::{Principal, Scope},
+    sites::{Invite, LinkError, LinkStatus},
+    time::Moment,
+    users::Secret,
+};
 use utoipa::ToSchema;
 
 use super::site_links;
@@ -27,10 +33,7 @@ use crate::{
         openapi::problems::{Always, OnChange, OnOne},
     },
     audit::Change,
-    auth::{Principal, Scope, Secret},
     problem::Problem,
-    sites::{Invite, LinkError, LinkStatus},
-    time::Moment,
 };
 
 const TTL: u64 = 86_400;
@@ -178,7 +181,7 @@ async fn status(context: &Context, site: &str) -> Result<LinkStatus, Problem> {
 
 async fn shown(context: &Context, site: &str) -> Result<Json<SiteLink>, Problem> {
     let status = status(context, site).await?;
-    Ok(Json(SiteLink::new(status, context.backend.shared_now())))
+    Ok(Json(SiteLink::new(status, context.services.clock.shared())))
 }
 
 fn check_reach(scope: &Scope, site: &str) -> Result<(), LinkError> {
@@ -209,7 +212,7 @@ pub(super) async fn list(
     let all = all
         .into_iter()
         .filter(|one| check_reach(&scope, &one.site).is_ok());
-    let now = context.backend.shared_now();
+    let now = context.services.clock.shared();
     let items = all.map(|one| SiteLink::new(one, now)).collect();
     Ok(Json(SiteLinks { items }))
 }

@@ -12,16 +12,17 @@ use axum::{
     routing::post,
 };
 use bytes::Bytes;
+use umbel_services::{
+    certificates::Refused,
+    sites::{LinkError, SiteService, exchange_path},
+};
 
 use super::{
     Context,
     input::{Segments, SitePath},
     routes::{Route, routes},
 };
-use crate::{
-    problem::{Kind, Problem},
-    sites::{LinkError, SiteLinks, exchange_path},
-};
+use crate::problem::{Kind, Problem};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -63,11 +64,8 @@ async fn answer(
     }
 }
 
-fn site_links(context: &Context) -> Result<&dyn SiteLinks, Problem> {
-    let links = context
-        .backend
-        .site_links()
-        .filter(|links| links.store().is_ok());
+fn site_links(context: &Context) -> Result<&SiteService, Problem> {
+    let links = Some(context.services.sites.as_ref()).filter(|links| links.store().is_ok());
     let detail = "linking sites requires release 0.2 or later on every node";
     links.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
@@ -76,7 +74,7 @@ impl From<LinkError> for Problem {
     fn from(error: LinkError) -> Self {
         match error {
             LinkError::Owner(why) => why.into(),
-            LinkError::Catalog(why) => crate::certificates::Refused::List(why).into(),
+            LinkError::Catalog(why) => Refused::List(why).into(),
             LinkError::Certificate(why) => why.into(),
             LinkError::NotLinked(_) => Self::new(Kind::NotFound).with_detail(error.to_string()),
             LinkError::Stranger(why) => Self::new(Kind::Unauthorized).with_detail(why),

@@ -10,6 +10,7 @@ use umbel_core::{
     catalog::{Kind, Name},
     device::Presence,
 };
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
         input::{Segments, SitePath},
         openapi::problems::OnOne,
     },
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::Problem,
 };
 
@@ -70,7 +71,7 @@ pub(crate) async fn list(
     Segments(SitePath { name }): Segments<SitePath>,
 ) -> Result<Json<ZoneCounts>, Problem> {
     let mut site: Option<Site> = None;
-    context.backend.catalog().read(&mut |catalog| {
+    context.services.catalog.read(|catalog| {
         let found = Name::parse(&name)
             .ok()
             .and_then(|name| catalog.get(Kind::Site, &name));
@@ -84,7 +85,8 @@ pub(crate) async fn list(
             ..Filter::default()
         };
         context
-            .backend
+            .services
+            .devices
             .tally(scope.narrow(filter), Some("zone".to_owned()))
     };
     let (all, online) = (

@@ -17,14 +17,16 @@ use umbel_core::{
     time::Timestamp,
     topic::device_scope,
 };
+use umbel_services::{
+    access::{Principal, Scope},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use crate::{
     api::{Context, body, controllers, input::Segments, openapi::problems::OnChange},
     audit::Change,
-    auth::{Principal, Scope},
     problem::Problem,
-    time::Moment,
 };
 
 /// Who publishes if nobody is named.
@@ -146,13 +148,12 @@ pub(super) async fn attempt(
     body: Bytes,
 ) -> Result<(Extension<Change>, Json<StreamTried>), Problem> {
     let trial: StreamTrial = body::shape(&headers, &body)?;
-    let mut found = None;
-    context
-        .backend
-        .catalog()
-        .read(&mut |catalog| found = catalog.stream(&name));
+    let found = context
+        .services
+        .catalog
+        .read(|catalog| catalog.stream(&name));
     let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
-    let tried = match trial.message(&stream, context.backend.now()) {
+    let tried = match trial.message(&stream, context.services.clock.wall()) {
         Ok(message) if name.as_str() == F2_SENSORS => {
             decode_frame(&context, &principal, &stream, &message).await?
         },

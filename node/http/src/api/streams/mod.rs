@@ -47,8 +47,8 @@ async fn latest(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
 ) -> Result<Json<LatestValues>, Problem> {
-    let metrics = latest_values(context.backend.latest(&id).await?);
-    if metrics.is_empty() && context.backend.device(&id).await?.is_none() {
+    let metrics = latest_values(context.services.fleet.latest(&id).await?);
+    if metrics.is_empty() && context.services.devices.get(&id).await?.is_none() {
         return Err(Problem::not_found("device", id.as_str()));
     }
     Ok(Json(LatestValues { metrics }))

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::stream::Latest;
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// The latest value of a metric.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
-pub struct LatestValue {
+pub(crate) struct LatestValue {
     /// The value.
     pub value: f64,
     /// The time of the measurement. This is the device's time if the message has one.

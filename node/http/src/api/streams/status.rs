@@ -9,13 +9,13 @@ use umbel_core::{
     access::{Area, Reach, Verb},
     stream::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
 };
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use crate::{
     api::{Context, openapi::problems::Always},
-    auth::{Asker, Scope},
+    auth::Asker,
     problem::Problem,
-    time::Moment,
 };
 
 /// The statuses of all streams.
@@ -118,12 +118,8 @@ pub(super) async fn list(
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
     scope.require_whole("stream counters")?;
-    let mut counted = context.backend.stream_statuses().await;
-    let mut streams = Vec::new();
-    context
-        .backend
-        .catalog()
-        .read(&mut |catalog| streams = catalog.streams());
+    let mut counted = context.services.fleet.stream_statuses().await;
+    let streams = context.services.catalog.read(|catalog| catalog.streams());
     let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
         .all(|area| asker.principal.rights.reach(area, Verb::Read) == Reach::Everything);

@@ -9,6 +9,10 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::catalog::{Conditions, Kind as Resource, Name};
+use umbel_services::{
+    access::{Principal, Proof},
+    users::{Denied, Login, NewSession, PasswordChange, Secret},
+};
 use utoipa::ToSchema;
 
 use super::model::Me;
@@ -17,7 +21,7 @@ use crate::{
         Context, body, catalog,
         openapi::problems::{Always, OnLogin, OnWrite},
     },
-    auth::{Asker, Cookie, Denied, Login, NewSession, PasswordChange, Principal, Proof, Secret},
+    auth::{Asker, Cookie},
     limits::AGENT_CHARS_MAX,
     problem::{Kind, Problem},
     server::Origin,
@@ -91,7 +95,7 @@ pub(crate) async fn login(
 /// The answer that gives somebody their session. The audit log knows them from it.
 pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResponse) -> Response {
     let mut response = answer.into_response();
-    let cookie = Cookie::set(new, context.backend.now());
+    let cookie = Cookie::set(new, context.services.clock.wall());
     let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
     response.headers_mut().extend(cookie);
     let principal = new.session.principal.clone();
@@ -104,7 +108,7 @@ pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResp
 fn claimed(context: &Context, name: &str) -> Extensions {
     let mut is_known = false;
     if let Ok(name) = Name::parse(name) {
-        context.backend.catalog().read(&mut |catalog| {
+        context.services.catalog.read(|catalog| {
             is_known = catalog.get(Resource::User, &name).is_some();
         });
     }

@@ -3,6 +3,7 @@
 use axum::{Extension, Json, extract::State, http::HeaderMap, response::Response};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use umbel_services::users::{LinkLogin, Secret};
 use utoipa::ToSchema;
 
 use super::{
@@ -14,7 +15,6 @@ use crate::{
         Context, body,
         openapi::problems::{Always, OnLogin},
     },
-    auth::{LinkLogin, Secret},
     problem::Problem,
     server::Origin,
 };

@@ -7,12 +7,12 @@ use umbel_core::{
     access::{Area, Reach, Rights, Verb},
     time::Timestamp,
 };
-use utoipa::ToSchema;
-
-use crate::{
-    auth::{Principal, Proof, Session, SessionView},
+use umbel_services::{
+    access::{Principal, Proof},
     time::Moment,
+    users::{Session, SessionView},
 };
+use utoipa::ToSchema;
 
 /// The identity and permissions of the caller.
 #[derive(Debug, Serialize, ToSchema)]

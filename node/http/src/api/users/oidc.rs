@@ -6,17 +6,20 @@ use axum::{
     http::{Extensions, HeaderMap, HeaderValue, StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
-
 use umbel_core::{
     catalog::{Kind as Resource, Name, User},
     json::{Json as Value, Members},
+};
+use umbel_services::{
+    access::Principal,
+    users::{Callback, Denied, Secret},
 };
 
 use super::login::{agent, come_in};
 use crate::{
     api::{Context, input::Parameters, openapi::problems::OnProvider},
     audit::Change,
-    auth::{Callback, Denied, LoginCookie, Principal, Secret, is_own},
+    auth::{LoginCookie, is_own},
     problem::{Kind, Problem},
     server::Origin,
 };
@@ -173,7 +176,7 @@ async fn come_back(
 fn roles(context: &Context, user: &str) -> Members {
     let mut roles = Vec::new();
     if let Ok(name) = Name::parse(user) {
-        context.backend.catalog().read(&mut |catalog| {
+        context.services.catalog.read(|catalog| {
             let user = catalog.get(Resource::User, &name);
             roles = user.map_or_else(Vec::new, |user| User::of(user).roles);
         });

@@ -3,6 +3,10 @@
 use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::Deserialize;
 use umbel_core::catalog::Name;
+use umbel_services::{
+    access::{Principal, Proof},
+    users::SessionView,
+};
 
 use super::model::{LoginSession, LoginSessions, UserSessions};
 use crate::{
@@ -11,7 +15,6 @@ use crate::{
         input::{Paging, Parameters, Segments},
         openapi::problems::{Always, OnLogin, OnOne},
     },
-    auth::{Principal, Proof, SessionView},
     problem::Problem,
 };
 

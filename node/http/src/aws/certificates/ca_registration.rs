@@ -13,6 +13,7 @@ use umbel_core::{
     catalog::{Name, Verb as Becomes},
 };
 use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
+use umbel_services::json::both;
 
 use super::cas::{Registration, is_known, registration_code, whole};
 use crate::aws::{
@@ -21,7 +22,7 @@ use crate::aws::{
     error::{AwsError, Exception},
     input::Parameters,
     tags::{Tag, store},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 
 /// What `RegisterCACertificate` says.
@@ -49,16 +50,13 @@ pub(crate) async fn register(
         let why = format!("caCertificate: {why}");
         AwsError::new(Exception::CertificateValidation, why)
     };
-    let now = call.backend.now();
+    let now = call.services.clock.wall();
     check_authority(&pem, now).map_err(|why| unfit(why.to_string()))?;
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
     let id = certificate_id(&certificate);
     let (name, arn) = (id.to_string(), call.arn("cacert", &id.to_string()));
-    let is_trusted = call.backend.enrolment().is_some_and(|signers| {
-        let trusted = signers.authorities();
-        trusted.contains(&certificate)
-    });
+    let is_trusted = call.services.issuer.authorities().contains(&certificate);
     if is_trusted || is_known(&call, id) {
         let why = "The CA certificate is already registered";
         return Err(AwsError::exists(why, name, arn));

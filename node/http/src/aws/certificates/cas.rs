@@ -20,6 +20,7 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_pki::{Period, certificate_id};
+use umbel_services::json::both;
 
 use super::refused as certificate_refused;
 use crate::{
@@ -30,7 +31,7 @@ use crate::{
         error::{AwsError, Exception},
         input::{Parameters, Segment},
         pagination::Marked,
-        wire::{answer, both, shape},
+        wire::{answer, shape},
     },
 };
 
@@ -252,7 +253,7 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
     };
     let mut after = None;
     loop {
-        let page = call.backend.certificates().list(filter.clone(), after, 1);
+        let page = call.services.certificates.list(filter.clone(), after, 1);
         let page = page.await.map_err(certificate_refused)?;
         if !page.certificates.is_empty() {
             return Ok(true);
@@ -278,9 +279,7 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
 
 /// What whoever brings an authority has it sign.
 pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
-    let signers = call.backend.enrolment();
-    let signers =
-        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let signers = &call.services.issuer;
     let code = signers.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }

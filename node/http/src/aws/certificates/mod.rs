@@ -22,17 +22,22 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_pki::SigningRequest;
+use umbel_services::{
+    access::Scope,
+    certificates::{Made, Refused},
+    devices::arn::arn,
+    json::both,
+};
 
 use super::{
     call::Call,
     error::{AwsError, Exception},
     input::{Parameters, Segment},
-    names::arn,
     pagination::{self, Marked, marker},
     provisioning::unsigned,
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
-use crate::{audit::Change, auth::Scope, certificates::Refused, enrolment::Made, problem::Problem};
+use crate::{audit::Change, problem::Problem};
 
 /// By which door these certificates came.
 const DOOR: &str = "aws";
@@ -90,9 +95,7 @@ async fn make(
     } else {
         Status::Inactive
     };
-    let signers = call.backend.enrolment();
-    let signers =
-        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let signers = &call.services.issuer;
     let made = signers.make(request, status, DOOR).await;
     let Made { certificate, keys } = made.map_err(unsigned)?;
     let change = Change::created(&said(&certificate));
@@ -123,7 +126,7 @@ pub(super) async fn register(
 ) -> Result<Response, AwsError> {
     let scope = call.may(Verb::Write, Area::Certificates)?;
     let brought: Brought = shape(&body)?;
-    let certificates = call.backend.certificates();
+    let certificates = &call.services.certificates;
     let read = certificates.read(&brought.certificate_pem);
     let read = read.map_err(|refused| {
         AwsError::new(
@@ -208,7 +211,7 @@ pub(super) async fn update(
     let status = parameters.get("newStatus");
     let status = settable(status.ok_or_else(|| AwsError::invalid("newStatus is missing"))?)?;
     let one = known(&call, &scope, &id).await?;
-    let changed = call.backend.certificates().set_status(one.id, status);
+    let changed = call.services.certificates.set_status(one.id, status);
     changed.await.map_err(refused)?;
     let next = Certificate {
         status,
@@ -242,7 +245,7 @@ pub(super) async fn delete(
         );
         return Err(AwsError::new(Exception::DeleteConflict, why));
     }
-    let deleted = call.backend.certificates().delete(one.id);
+    let deleted = call.services.certificates.delete(one.id);
     deleted.await.map_err(refused)?;
     let change = Change::deleted(&said(&one));
     Ok((Extension(change), answer(json!({}))).into_response())
@@ -266,7 +269,7 @@ pub(super) async fn page(
         is_ascending,
         after,
     } = marked;
-    let certificates = call.backend.certificates();
+    let certificates = &call.services.certificates;
     let (found, next) = if let Some(is_ascending) = is_ascending {
         let order = ByAge {
             is_ascending,
@@ -292,7 +295,7 @@ pub(super) async fn known(call: &Call, scope: &Scope, id: &str) -> Result<Certif
             .map_err(|why: umbel_core::certificate::CertificateIdError| {
                 AwsError::invalid(why.to_string())
             })?;
-    let found = call.backend.certificates().get(id).await.map_err(refused)?;
+    let found = call.services.certificates.get(id).await.map_err(refused)?;
     let found = reached(call, scope, found.into_iter().collect()).await;
     found.into_iter().next().ok_or_else(unknown)
 }
@@ -303,10 +306,10 @@ pub(super) async fn is_reached(call: &Call, scope: &Scope, one: &Certificate) ->
 
 /// Those that a right reaches to; what is nobody's is there for those who reach to all.
 pub(super) async fn reached(call: &Call, scope: &Scope, all: Vec<Certificate>) -> Vec<Certificate> {
-    let backend = call.backend.as_ref();
+    let services = &call.services;
     let name = |one: &Certificate| one.device.clone().map_or_else(String::new, String::from);
     let named: Vec<_> = all.into_iter().map(|one| (name(&one), one)).collect();
-    let reached = scope.only(backend, named, |(device, _)| device).await;
+    let reached = scope.only(services, named, |(device, _)| device).await;
     reached.into_iter().map(|(_, one)| one).collect()
 }
 

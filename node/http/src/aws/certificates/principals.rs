@@ -13,11 +13,11 @@ use umbel_core::{
     certificate::{Certificate, Filter},
     ids::DeviceId,
 };
+use umbel_services::access::Scope;
 
 use super::{attached, known, reached, refused, said};
 use crate::{
     audit::Change,
-    auth::Scope,
     aws::{
         call::Call,
         error::AwsError,
@@ -136,7 +136,7 @@ async fn arns(
         ..Filter::default()
     };
     let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
-    let page = call.backend.certificates().list(filter, after, limit);
+    let page = call.services.certificates.list(filter, after, limit);
     let page = page.await.map_err(refused)?;
     let found = reached(call, &scope, page.certificates).await;
     let arns = found
@@ -156,7 +156,7 @@ pub(crate) async fn things_of(call: Call, headers: HeaderMap) -> Result<Response
 
 /// Whether somebody attached a certificate to a thing, which is then not deleted.
 pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
-    let certificates = call.backend.certificates();
+    let certificates = &call.services.certificates;
     let mut after = None;
     loop {
         let filter = Filter {
@@ -218,7 +218,7 @@ async fn assign(
     device: Option<DeviceId>,
 ) -> Result<Response, AwsError> {
     let before = said(&one);
-    let kept = call.backend.certificates().assign(one, device).await;
+    let kept = call.services.certificates.assign(one, device).await;
     let kept = kept.map_err(refused)?;
     Ok(done(Change::replaced(Some(&before), &said(&kept))))
 }

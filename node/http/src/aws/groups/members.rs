@@ -153,7 +153,7 @@ pub(crate) async fn things_of(
         query: query(&call, &groups)?,
         ..Filter::default()
     });
-    let page = call.backend.devices(filter, after, limit).await?;
+    let page = call.services.devices.list(filter, after, limit).await?;
     // Queries do not tell `A` from `a`.
     let has_query = Group::of(&group).query.is_some();
     let is_in = |device: &DeviceView| {
@@ -181,7 +181,7 @@ fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
         let one = Query::parse(&format!("group:\"{name}\"")).map_err(|error| wrong(&error))?;
         all = Some(all.map_or_else(|| one.clone(), |all| all.or(&one)));
     }
-    let asked = all.map(|all| call.backend.catalog().asked(&all));
+    let asked = all.map(|all| call.services.catalog.asked(&all));
     let asked = asked.transpose().map_err(|error| wrong(&error))?;
     if let Some(asked) = &asked {
         asked.answerable().map_err(wrong)?;

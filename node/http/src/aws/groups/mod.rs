@@ -14,15 +14,16 @@ use umbel_core::{
     catalog::{Group, Name, Resource, Verb},
     query::Query,
 };
+use umbel_services::json::{both, member, said};
 
 use super::{
     call::Call,
-    catalog::{GROUPS, member, named, read, said, untagged},
+    catalog::{GROUPS, named, read, untagged},
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     tags::{Tag, entries},
     things::{AttributePayload, expected_version},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 
 /// There is one index, and one language to ask it.
@@ -223,7 +224,7 @@ async fn change(
 /// The revision that a caller's `expectedVersion` stands for. Tags and policy attachments create revisions here, but do not
 /// change the version on AWS, and Terraform changes the tags before it sends the version that it read.
 fn revision_of(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
-    let older = call.backend.catalog().older(GROUPS.kind, name);
+    let older = call.services.catalog.older(GROUPS.kind, name);
     let older = older.ok().flatten().unwrap_or_default();
     let known = older.iter().find(|one| one.revision == version);
     if known.is_some_and(|known| untagged(&known.spec) == untagged(&group.spec)) {

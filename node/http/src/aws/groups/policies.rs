@@ -11,6 +11,7 @@ use umbel_core::{
     access::{Area, Verb},
     catalog::{self, Group, Name, Rejected},
 };
+use umbel_services::catalog::Refused;
 
 use crate::{
     api::members,
@@ -21,7 +22,6 @@ use crate::{
         error::{AwsError, Exception},
         wire::answer,
     },
-    catalog::Refused,
 };
 
 /// How often a change begins anew after somebody else was faster.

@@ -127,14 +127,18 @@ pub(crate) async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsErro
 
 async fn tally(call: &Call, said: &Said) -> Result<Tally, AwsError> {
     let scope = call.may(Verb::Read, Area::Devices)?;
-    let catalog = call.backend.catalog();
+    let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let by = said.aggregation_field.as_deref().unwrap_or(FIELD_DEFAULT);
     catalog
         .countable(by)
         .map_err(|why| AwsError::new(Exception::InvalidAggregation, why))?;
-    let counted = call.backend.tally(filter, Some(by.to_owned())).await?;
+    let counted = call
+        .services
+        .devices
+        .tally(filter, Some(by.to_owned()))
+        .await?;
     if counted.missing.is_empty() {
         return Ok(counted.tally);
     }

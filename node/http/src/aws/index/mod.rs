@@ -19,16 +19,16 @@ use umbel_core::{
     query::{Query, QueryError},
     time::Timestamp,
 };
+use umbel_services::{catalog::CatalogService, devices::arn::thing_id};
 
 use super::{
     call::Call,
     error::{AwsError, Exception},
     input::{self, Segment},
-    names::thing_id,
     things::found,
     wire::{answer, shape},
 };
-use crate::{audit::Change, catalog::Definitions, cursor};
+use crate::{audit::Change, cursor};
 
 /// The one there is.
 const NAME: &str = "AWS_Things";
@@ -62,7 +62,7 @@ struct OfThings {
 pub(super) async fn search(call: Call, body: Bytes) -> Result<Response, AwsError> {
     let scope = call.may(Verb::Read, Area::Devices)?;
     let said: Search = shape(&body)?;
-    let catalog = call.backend.catalog();
+    let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let limit = said.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
@@ -74,7 +74,10 @@ pub(super) async fn search(call: Call, body: Bytes) -> Result<Response, AwsError
         let id = cursor::decode(&token).and_then(|id| DeviceId::parse(&id).ok());
         id.ok_or_else(|| AwsError::invalid("Invalid nextToken"))
     });
-    let page = call.backend.devices(filter, after.transpose()?, limit);
+    let page = call
+        .services
+        .devices
+        .list(filter, after.transpose()?, limit);
     let page = page.await?;
     let things = page.devices.iter().filter(|device| scope.has(device));
     let things: Vec<_> = things.map(shown).collect();
@@ -177,7 +180,7 @@ pub(super) async fn configure(call: Call, body: Bytes) -> Result<Response, AwsEr
 
 /// What a query of a request asks for.
 pub(super) fn filter(
-    catalog: &dyn Definitions,
+    catalog: &CatalogService,
     index: Option<&str>,
     query: &str,
 ) -> Result<Filter, AwsError> {

@@ -13,6 +13,7 @@ use umbel_core::{
     catalog::{self, Conditions, Kind, Name, Rejected, Version, Versions},
     json::{self, Json},
 };
+use umbel_services::{catalog::Refused, certificates::policies};
 
 use super::{
     call::Call,
@@ -24,7 +25,6 @@ use super::{
     tags::{Tag, store},
     wire::{answer, shape},
 };
-use crate::{catalog::Refused, policies};
 
 pub(super) const AREA: Area = Area::Catalog(Kind::Policy);
 
@@ -92,9 +92,9 @@ pub(super) async fn delete(call: Call, Segment(text): Segment) -> Result<Respons
         return Err(conflict(why.to_owned()));
     }
     let by = call.principal.name.as_ref();
-    let gone = policies::delete(call.backend.as_ref(), &name, Conditions::default(), by).await;
+    let gone = policies::delete(&call.services, &name, Conditions::default(), by).await;
     let holder = gone.map_err(|why| {
-        use crate::certificates::Refused::List;
+        use umbel_services::certificates::Refused::List;
         if matches!(why, List(Refused::Rejected(Rejected::InUse { .. }))) {
             return conflict(why.to_string());
         }
@@ -118,7 +118,7 @@ pub(super) fn name(text: &str) -> Result<Name, AwsError> {
 
 /// A policy and its revision.
 pub(super) fn found(call: &Call, name: &Name) -> Result<(u64, Versions), AwsError> {
-    let found = policies::versions(call.backend.as_ref(), name);
+    let found = policies::versions(&call.services, name);
     found.ok_or_else(|| AwsError::not_found(format!("Policy not found (name={name})")))
 }
 

@@ -14,21 +14,23 @@ use umbel_core::{
     certificate::{Certificate, CertificateId, Conflict, Filter},
     time::Timestamp,
 };
+use umbel_services::certificates::{
+    Refused,
+    policies::{self, Changed},
+};
 
 use super::{found, listed, name};
-use crate::aws::{
-    call::Call,
-    certificates::{self, known},
-    error::{AwsError, Exception},
-    groups::policies as groups,
-    input::{Parameters, Segment},
-    pagination::{Marked, marker},
-    wire::{answer, shape},
-};
 use crate::{
-    audit::{About, Change},
-    certificates::Refused,
-    policies::{self, Changed},
+    audit::{About, Change, policy_change},
+    aws::{
+        call::Call,
+        certificates::{self, known},
+        error::{AwsError, Exception},
+        groups::policies as groups,
+        input::{Parameters, Segment},
+        pagination::{Marked, marker},
+        wire::{answer, shape},
+    },
 };
 
 /// Where the older calls name the certificate, and one of them the policy.
@@ -155,8 +157,8 @@ async fn give(call: &Call, policy: &str, target: &str) -> Result<Response, AwsEr
     }
     let one = certificate(call, Verb::Write, target).await?;
     call.grantor().attachment(&one, &policy)?;
-    let (backend, by) = (call.backend.as_ref(), call.principal.name.as_ref());
-    let changed = policies::attach(backend, one.id, &policy, by).await;
+    let (services, by) = (&call.services, call.principal.name.as_ref());
+    let changed = policies::attach(services, one.id, &policy, by).await;
     changed.map(|changed| done(&changed)).map_err(refused)
 }
 
@@ -167,7 +169,7 @@ async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsEr
     let one = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
     call.grantor().check(Grant::Detach(&policy))?;
-    let changed = policies::detach(call.backend.as_ref(), one.id, &policy).await;
+    let changed = policies::detach(&call.services, one.id, &policy).await;
     changed.map(|changed| done(&changed)).map_err(refused)
 }
 
@@ -224,7 +226,7 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {
 }
 
 fn done(changed: &Changed) -> Response {
-    let change = policies::said(changed);
+    let change = policy_change(changed);
     let mut done = (Extension(change), answer(json!({}))).into_response();
     if let Some(device) = changed.1.device.clone() {
         done.extensions_mut().insert(About(device));

@@ -11,17 +11,15 @@ use umbel_core::{
     access::Verb,
     catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members},
 };
+use umbel_services::catalog::Refused;
 
 use super::{AREA, Wanted, document, found, name};
-use crate::{
-    aws::{
-        call::Call,
-        catalog::POLICIES,
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-        wire::{answer, shape},
-    },
-    catalog::Refused,
+use crate::aws::{
+    call::Call,
+    catalog::POLICIES,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    wire::{answer, shape},
 };
 
 /// The version that a path names.

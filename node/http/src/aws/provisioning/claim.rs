@@ -30,9 +30,7 @@ pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Respons
     {
         call.grantor().check(Grant::Claim(&template))?;
     }
-    let signers = call.backend.enrolment();
-    let signers =
-        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let signers = &call.services.issuer;
     let claim = signers.claim(&name).map_err(unsigned)?;
     Ok(answer(json!({
         "certificateId": claim.id.to_string(),

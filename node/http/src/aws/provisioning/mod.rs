@@ -22,6 +22,7 @@ use umbel_core::{
     catalog::{self, Kind, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
     json::{Json, Members, write_value},
 };
+use umbel_services::{catalog::Refused, certificates::Unsigned, json::both};
 
 use super::{
     call::Call,
@@ -29,9 +30,8 @@ use super::{
     error::{AwsError, Exception},
     input::{Parameters, Segment},
     tags::{Tag, store},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
-use crate::{catalog::Refused, enrolment::Unsigned};
 
 const AREA: Area = Area::Catalog(Kind::Template);
 /// How often a change begins anew after somebody else was faster.
@@ -140,7 +140,7 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
             return Err(AwsError::invalid(why));
         },
     }
-    let versions = TemplateVersions::first(&said.template_body, call.backend.now());
+    let versions = TemplateVersions::first(&said.template_body, call.services.clock.wall());
     versions.write(&mut spec);
     let tags = store::checked(&said.tags)?;
     let verb = catalog::Verb::Create(text(spec));

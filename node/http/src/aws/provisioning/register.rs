@@ -17,10 +17,16 @@ use umbel_core::{
     provisioning::{self, Described, Rights, Source, Template},
 };
 use umbel_pki::SigningRequest;
+use umbel_services::{
+    catalog::Refused,
+    certificates::{Waiting, policies::of_template},
+    error::ServiceError,
+    provisioning::enrolment::{Declined, assign, check_assignment},
+};
 
 use super::unsigned;
 use crate::{
-    api::{assign, check_assignment, members},
+    api::members,
     audit::{About, Change},
     aws::{
         call::Call,
@@ -29,10 +35,7 @@ use crate::{
         error::{AwsError, Exception},
         wire::{answer, shape},
     },
-    catalog::Refused,
-    enrolment::{Declined, Waiting},
-    policies::of_template,
-    problem::{self, Problem},
+    problem::{self},
 };
 
 /// By which door these certificates came.
@@ -63,13 +66,7 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
     // All checks come before the first write, so that a refused request leaves nothing behind.
     let origin = origin(&call, &described.source).await?;
     let attached = check(&call, &described, origin.certificate())?;
-    let checked = check_assignment(
-        call.backend.as_ref(),
-        rights,
-        &thing.name,
-        &wanted,
-        attached,
-    );
+    let checked = check_assignment(&call.services, rights, &thing.name, &wanted, attached);
     checked.await.map_err(told)?;
     let named = policies(&call, &described).await?;
     let (certificate, is_new) = certificate(&call, origin).await?;
@@ -85,7 +82,7 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
         policies,
         is_its_own,
     };
-    let made = assign(&call.backend, rights, thing.name.clone(), wanted, waiting).await;
+    let made = assign(&call.services, rights, thing.name.clone(), wanted, waiting).await;
     let pem = match made {
         Ok(pem) => pem,
         Err(problem) => {
@@ -95,7 +92,7 @@ pub(super) async fn register(call: Call, body: Bytes) -> Result<Response, AwsErr
     };
     // Last, and not with the rest: every node has to hear of it.
     if status != described.status {
-        let certificates = call.backend.certificates();
+        let certificates = &call.services.certificates;
         let changed = certificates.set_status(id, described.status);
         changed.await.map_err(refused)?;
     }
@@ -119,7 +116,7 @@ pub(super) async fn no_tasks() -> AwsError {
 /// The policies that a document names. They have to be there.
 async fn policies(call: &Call, described: &Described) -> Result<Vec<Name>, AwsError> {
     let rights = described.policies.clone();
-    let named = of_template(call.backend.as_ref(), rights, "RegisterThing").await;
+    let named = of_template(&call.services, rights, "RegisterThing").await;
     named.map_err(|refused| {
         if let Refused::Rejected(Rejected::NotFound(_, name)) = refused {
             return failed(format!("The policy {name} does not exist"));
@@ -149,7 +146,7 @@ impl Origin {
 
 async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     let scope = call.may(Verb::Write, Area::Certificates)?;
-    let certificates = call.backend.certificates();
+    let certificates = &call.services.certificates;
     match source {
         Source::Id(id) => Ok(Origin::Recorded(known(call, &scope, id).await?)),
         Source::Request(request) => SigningRequest::read(request.as_bytes())
@@ -216,9 +213,7 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
     match origin {
         Origin::Recorded(certificate) => Ok((certificate, false)),
         Origin::Request(request) => {
-            let signers = call.backend.enrolment();
-            let signers =
-                signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+            let signers = &call.services.issuer;
             let made = signers.make(Some(request), Status::PendingActivation, DOOR);
             Ok((made.await.map_err(unsigned)?.certificate, true))
         },
@@ -228,7 +223,7 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
                 origin: DOOR.to_owned(),
                 ..read
             };
-            let kept = call.backend.certificates().register(wanted).await;
+            let kept = call.services.certificates.register(wanted).await;
             Ok((kept.map_err(refused)?, false))
         },
     }
@@ -236,7 +231,7 @@ async fn certificate(call: &Call, origin: Origin) -> Result<(Certificate, bool),
 
 /// Takes back what was made for a thing that there is not.
 async fn forget(call: &Call, id: CertificateId, is_new: bool) {
-    if is_new && let Err(error) = call.backend.certificates().delete(id).await {
+    if is_new && let Err(error) = call.services.certificates.delete(id).await {
         tracing::debug!(certificate = %id, %error, "cannot delete an unused certificate");
     }
 }
@@ -265,7 +260,7 @@ fn failed(why: impl Into<String>) -> AwsError {
     AwsError::new(Exception::ResourceRegistrationFailure, why)
 }
 
-fn told(problem: Problem) -> AwsError {
+fn told(problem: ServiceError) -> AwsError {
     if matches!(problem.kind, problem::Kind::Conflict) {
         failed(Declined::from(problem).why)
     } else {

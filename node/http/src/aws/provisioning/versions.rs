@@ -12,6 +12,7 @@ use umbel_core::{
     access::Verb,
     catalog::{Name, Resource, TemplateVersion, TemplateVersions},
 };
+use umbel_services::json::both;
 
 use super::{AREA, TEMPLATES, edit, found, named, read, refused};
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
         error::AwsError,
         input::{Parameters, Segment},
         pagination::limit,
-        wire::{answer, both, shape},
+        wire::{answer, shape},
     },
     cursor,
 };
@@ -66,7 +67,7 @@ pub(super) async fn create(
     let name = named(&name)?;
     let said: Said = shape(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
-    let now = call.backend.now();
+    let now = call.services.clock.wall();
     let made = edit(&call, &name, |_, versions| {
         let number = versions.add(&said.template_body, now).map_err(refused)?;
         if is_default {

@@ -20,6 +20,7 @@ use umbel_core::{
     json::Json,
     time::Timestamp,
 };
+use umbel_services::{devices::arn, json::both};
 
 use super::{
     command_parameters::Typed,
@@ -34,9 +35,9 @@ use crate::{
         catalog::{COMMANDS, named, read},
         error::{AwsError, Exception},
         input::{self, Parameters, Segment},
-        names::{self, name_of},
+        names::name_of,
         pagination::Marked,
-        wire::{answer, both, moment, one_of, shape},
+        wire::{answer, moment, one_of, shape},
     },
 };
 
@@ -150,7 +151,7 @@ fn id(call: &Call, token: Option<String>) -> Result<Name, AwsError> {
     let token = token.or_else(random).ok_or_else(|| {
         AwsError::new(Exception::InternalFailure, "cannot generate random numbers")
     })?;
-    named(&names::id(&format!("{}/{token}", call.principal.name)))
+    named(&arn::id(&format!("{}/{token}", call.principal.name)))
 }
 
 /// `GetCommandExecution`.
@@ -245,7 +246,12 @@ async fn by_age(
     let key = |one: &Execution| format!("{} {}", one.name, one.key.device);
     let (mut best, mut next) = (Vec::new(), None);
     loop {
-        let read = call.backend.executions()?.list(listing.clone()).await?;
+        let read = call
+            .services
+            .fleet
+            .executions()?
+            .list(listing.clone())
+            .await?;
         best.extend(read.executions.into_iter().filter(&is_wanted));
         let (page, more) = marked.page(best, key, |one| one.queued_at);
         (best, next, listing.after) = (page, more.or(next), read.next);

@@ -16,6 +16,7 @@ use umbel_core::{
     catalog::{Name, Resource, Verb},
     execution::Command,
 };
+use umbel_services::json::both;
 
 use super::{command_executions, command_template::Template};
 use crate::aws::{
@@ -25,7 +26,7 @@ use crate::aws::{
     input::{Parameters, Segment},
     pagination::Marked,
     tags::{Tag, entries},
-    wire::{answer, both, one_of, shape, strip},
+    wire::{answer, one_of, shape, strip},
 };
 
 /// The other one is for vehicles.

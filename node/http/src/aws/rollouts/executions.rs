@@ -32,7 +32,8 @@ pub(super) async fn ask(
     request: Request,
 ) -> Result<Execution, AwsError> {
     let mut reply = call
-        .backend
+        .services
+        .fleet
         .executions()?
         .request(device, request)
         .await??;
@@ -94,7 +95,7 @@ pub(super) async fn page(
             limit: limit - found.len(),
             ..listing.clone()
         };
-        let page = call.backend.executions()?.list(rest).await?;
+        let page = call.services.fleet.executions()?.list(rest).await?;
         found.extend(
             page.executions
                 .into_iter()

@@ -12,6 +12,7 @@ use umbel_core::{
     ids::ClientId,
     time::Timestamp,
 };
+use umbel_services::json::both;
 
 use super::{
     executions::{ask, listing, page, reached, unknown},
@@ -23,7 +24,7 @@ use crate::aws::{
     catalog::JOBS,
     error::AwsError,
     input::{self, Parameters, Segment, Segments},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 
 /// `ListJobExecutionsForThing`, `DescribeJobExecution`, and the calls of `iot-jobs-data` that a token signs.
@@ -37,7 +38,7 @@ pub(super) async fn of_either_plane(call: Call, asking: Asking) -> Result<Respon
     if call.is_for_jobs_data || verb == Write {
         // Answers hold the document of the job.
         JOBS.need(&call, Read)?;
-        return asking.answer(call.backend.as_ref()).await;
+        return asking.answer(&call.services).await;
     }
     let parameters = &asking.parameters;
     let Some(job) = &asking.job else {
@@ -56,7 +57,7 @@ pub(super) async fn of_either_plane(call: Call, asking: Asking) -> Result<Respon
         "forceCanceled": (one.status == Status::Canceled).then_some(one.started_at.is_some()),
         "statusDetails": { "detailsMap": Some(&one.details).filter(|said| !said.is_empty()) },
         "versionNumber": one.version,
-        "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.backend.now()).as_secs()),
+        "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });
     Ok(answer(
         json!({ "execution": both(both(names(&call, &one), summary(&one)), more) }),

@@ -19,6 +19,7 @@ use umbel_core::{
     rollout::{Cancel, Order, Rollout, State, Steer},
     time::Timestamp,
 };
+use umbel_services::{access::visibility, json::both};
 
 use super::{
     executions::reached,
@@ -35,9 +36,8 @@ use crate::aws::{
     names::name_of,
     pagination::Marked,
     tags::{Tag, entries},
-    wire::{answer, both, one_of, shape},
+    wire::{answer, one_of, shape},
 };
-use crate::visibility;
 
 const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
 const STATUSES: [&str; 5] = [
@@ -185,17 +185,14 @@ impl Job {
 
     /// The job as a caller with read permission sees it.
     pub(super) async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let (backend, scope) = (
-            call.backend.as_ref(),
-            call.may(Read, Area::Catalog(JOBS.kind))?,
-        );
+        let (services, scope) = (&call.services, call.may(Read, Area::Catalog(JOBS.kind))?);
         let (name, resource) = JOBS.known(call, id)?;
-        if !visibility::is_visible(backend, &scope, (JOBS.kind, &name), &resource).await? {
+        if !visibility::is_visible(services, &scope, (JOBS.kind, &name), &resource).await? {
             return Err(JOBS.unknown(id));
         }
         let mut job = Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
         let named = &mut job.rollout.definition.targets.devices;
-        let own = scope.only(backend, Vec::from_iter(named.clone()), |id| id.as_str());
+        let own = scope.only(services, Vec::from_iter(named.clone()), |id| id.as_str());
         *named = own.await.into_iter().collect();
         Ok(job)
     }
@@ -300,7 +297,12 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
     } = &job.rollout;
     let mut progress = Vec::new();
     if call.may(Read, Area::Catalog(JOBS.kind))?.is_whole() {
-        progress = call.backend.executions()?.progress(&[&job.rollout]).await?;
+        progress = call
+            .services
+            .fleet
+            .executions()?
+            .progress(&[&job.rollout])
+            .await?;
     }
     let cause = status.cancel.and_then(|_| status.cause());
     let more = json!({
@@ -414,7 +416,7 @@ async fn delete(
 /// `ListJobs`: the newest first.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
     let scope = call.may(Read, Area::Catalog(JOBS.kind))?;
-    let hidden = visibility::hidden(call.backend.as_ref(), &scope, JOBS.kind).await?;
+    let hidden = visibility::hidden(&call.services, &scope, JOBS.kind).await?;
     let wanted = Marked::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(

@@ -18,16 +18,15 @@ use umbel_core::{
     ids::DeviceId,
     policy::Action,
 };
+use umbel_services::{Services, access::Caller};
 
 use crate::{
     aws::{
         Plane,
-        caller::Caller,
         error::{AwsError, Exception},
         input::{self, Parameters, Segments},
         signature::Signature,
     },
-    port::Backend,
     server::Peer,
 };
 
@@ -86,7 +85,7 @@ impl Asking {
     }
 
     /// Does it, for somebody who may.
-    pub(crate) async fn answer(&self, backend: &dyn Backend) -> Result<Response, AwsError> {
+    pub(crate) async fn answer(&self, services: &Services) -> Result<Response, AwsError> {
         let (operation, _) = self.operation()?;
         let body = if self.method == Method::GET {
             let said = json!({
@@ -99,8 +98,12 @@ impl Asking {
         };
         let (asked, request) = jobs::parse(operation, None, &body);
         let device = self.thing.clone().into();
-        let reply = backend.executions()?.request(&device, request?).await??;
-        let body = asked.accepted(&reply, Form::Http, backend.now());
+        let reply = services
+            .fleet
+            .executions()?
+            .request(&device, request?)
+            .await??;
+        let body = asked.accepted(&reply, Form::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 }
@@ -113,7 +116,7 @@ pub(crate) async fn by_certificate(
 ) -> Result<Response, AwsError> {
     let (_, action) = asking.operation()?;
     caller.need(action, asking.thing.as_str())?;
-    asking.answer(plane.backend.as_ref()).await
+    asking.answer(&plane.services).await
 }
 
 /// Keeps from the control plane what a device asks with its certificate.

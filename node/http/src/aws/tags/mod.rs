@@ -15,10 +15,11 @@ use umbel_core::{
     catalog,
     ids::DeviceId,
 };
+use umbel_services::json::said;
 
 use super::{
     call::Call,
-    catalog::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, said, value},
+    catalog::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, value},
     certificates::cas,
     error::AwsError,
     input::{self, Parameters},

@@ -46,7 +46,7 @@ fn check(tags: &Tags) -> Result<(), AwsError> {
 }
 
 pub(crate) async fn get(call: &Call, sort: Sort, name: &Name) -> Result<Tags, AwsError> {
-    let stored = call.backend.kv()?.get(&key(sort, name)).await?;
+    let stored = call.services.fleet.kv()?.get(&key(sort, name)).await?;
     Ok(parsed(stored.as_deref()))
 }
 
@@ -78,7 +78,7 @@ async fn update(
     name: &Name,
     edit: impl Fn(&mut Tags),
 ) -> Result<(), AwsError> {
-    let (store, key) = (call.backend.kv()?, key(sort, name));
+    let (store, key) = (call.services.fleet.kv()?, key(sort, name));
     let mut stored = store.get(&key).await?;
     for _ in 0..ATTEMPTS {
         let before = parsed(stored.as_deref());
@@ -89,7 +89,7 @@ async fn update(
         }
         check(&tags)?;
         let until = if tags.is_empty() {
-            call.backend.shared_now()
+            call.services.clock.shared()
         } else {
             KvStore::FOREVER
         };

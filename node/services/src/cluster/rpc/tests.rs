@@ -11,7 +11,7 @@ use umbel_core::{
 use umbel_mqtt::broker::ConnectionView;
 
 use super::*;
-use crate::operator::report::CopyReport;
+use crate::cluster::report::CopyReport;
 
 const NOW: Timestamp = Timestamp::from_millis(6);
 

@@ -8,6 +8,7 @@ use umbel_core::{
 use umbel_storage::nodes::Boot;
 
 use super::*;
+use crate::cluster::report;
 
 const SHARDS: [u16; 2] = [0, 1];
 
@@ -268,7 +269,7 @@ fn a_shard_takes_no_writes_while_most_of_its_copies_are_on_full_disks() {
     };
     for (node, said) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
         let report = scene.reports.get_mut(&NodeId(node)).expect("it spoke");
-        report.ailments = super::super::report::ailments(is_full);
+        report.ailments = report::ailments(is_full);
         let shard = &scene.world().shards()[0];
         assert_eq!(shard.state, ShardState::Degraded);
         assert!(shard.why[0].contains(said), "{:?}", shard.why);

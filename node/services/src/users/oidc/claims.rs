@@ -2,10 +2,9 @@
 
 use serde_json::{Map, Value};
 use umbel_core::catalog::{Name, User};
-use umbel_http::auth::Denied;
 
-use super::web::Failure;
-use crate::config;
+use super::client::Failure;
+use crate::users::{gatekeeper::Denied, settings::OidcSettings};
 
 /// What is kept of a full name.
 const FULL_NAME_CHARACTERS: usize = 200;
@@ -113,7 +112,7 @@ impl Claims {
 
 impl Person {
     /// Somebody who is in a group that has a role; others are refused.
-    pub(super) fn of(claims: &Claims, settings: &config::Oidc) -> Result<Self, Denied> {
+    pub(super) fn of(claims: &Claims, settings: &OidcSettings) -> Result<Self, Denied> {
         let subject = claims.text("sub").unwrap_or_default();
         let names = [settings.name_claim.as_str(), "email", "sub"].into_iter();
         let names = names.filter_map(|claim| claims.text(claim));

@@ -7,9 +7,8 @@ use http_body_util::Full;
 use hyper::{Request, header};
 use rustls::RootCertStore;
 use serde::{Deserialize, de::DeserializeOwned};
+use umbel_core::text::plain;
 use umbel_web::Bounds;
-
-use umbel_ctl::terminal::plain;
 
 /// Keys with their certificates are long, and so are the groups of somebody who is in hundreds.
 const BOUNDS: Bounds = Bounds {

@@ -6,10 +6,8 @@
 //! bring a second one, and eighty more.
 
 mod claims;
+mod client;
 mod signature;
-#[cfg(test)]
-mod tests;
-mod web;
 
 use std::time::Duration;
 
@@ -19,16 +17,16 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
-use umbel_http::auth::{Authorization, Callback, Denied, Secret};
 
 pub(super) use self::claims::Person;
 use self::{
     claims::Claims,
-    web::{Failure, Web},
+    client::{Failure, Web},
 };
-use crate::{
-    config,
-    people::directory::{hashed, hex},
+use super::{
+    directory::{hashed, hex},
+    gatekeeper::{Authorization, Callback, Denied, Secret},
+    settings::OidcSettings,
 };
 
 /// Where browsers come back to.
@@ -41,8 +39,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const SECRET_CHARACTERS: usize = 32;
 
 /// The identity provider.
-pub(crate) struct Oidc {
-    settings: config::Oidc,
+pub struct Oidc {
+    settings: OidcSettings,
     web: Web,
     places: Semaphore,
 }
@@ -75,7 +73,7 @@ struct Keys {
 }
 
 impl Oidc {
-    pub(crate) fn new(settings: config::Oidc) -> Self {
+    pub fn new(settings: OidcSettings) -> Self {
         Self {
             web: Web::new(settings.roots.clone()),
             settings,
@@ -90,7 +88,7 @@ impl Oidc {
         let login = Login(&secret);
         let metadata = self.in_time(self.metadata()).await?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, login.verifier().as_bytes()));
-        let query = web::form(&[
+        let query = client::form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
             ("redirect_uri", &self.redirect_uri(origin)),
@@ -215,13 +213,13 @@ impl Oidc {
         let is_basic = methods.is_empty() || methods.iter().any(|one| one == "client_secret_basic");
         let mut basic = None;
         match &self.settings.client_secret {
-            Some(secret) if is_basic => basic = Some(web::basic(client, secret.reveal())),
+            Some(secret) if is_basic => basic = Some(client::basic(client, secret.reveal())),
             Some(secret) => {
                 form.extend([("client_id", client), ("client_secret", secret.reveal())]);
             },
             None => form.push(("client_id", client)),
         }
-        let form = web::form(&form);
+        let form = client::form(&form);
         self.web
             .post(&metadata.token_endpoint, basic.as_deref(), form)
             .await

@@ -11,7 +11,7 @@ use jsonwebtoken::{
 use ring::signature as checks;
 use serde_json::{Map, Value};
 
-use super::web::Failure;
+use super::client::Failure;
 
 /// Keys that are tried for a token that does not name its own.
 const KEYS_MAX: usize = 16;

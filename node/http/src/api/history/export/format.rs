@@ -6,14 +6,11 @@ use axum::http::{HeaderMap, header};
 use serde_json::{Value, json};
 use umbel_core::{spreadsheet, time::Timestamp};
 use umbel_history::{Answer, Target};
+use umbel_services::{history::Gaps, time::Moment};
 
 use crate::{
-    api::{
-        history::model::{Aggregate, Gaps},
-        input::Parameters,
-    },
+    api::{history::model::Aggregate, input::Parameters},
     problem::Problem,
-    time::Moment,
 };
 
 const NDJSON: &str = "application/x-ndjson";

@@ -22,12 +22,16 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_history::{Position, Query, Target, TimeRange};
+use umbel_services::{
+    access::{Permit, Principal, Proof, Scope},
+    history::{Gaps, Inquiry, too_large},
+};
 
 use self::format::Format;
 use super::{
     input::{self, During, SAMPLES_MAX, Steps},
-    model::Gaps,
     targets::{Fleet, Subject, targets},
+    time_range::DAY,
 };
 use crate::{
     api::{
@@ -36,10 +40,7 @@ use crate::{
         input::Parameters,
         openapi::problems::OnOne,
     },
-    auth::{Principal, Proof, Scope},
-    history::{Inquiry, too_large, when::DAY},
     problem::Problem,
-    server::quota::Permit,
 };
 
 /// Names the nodes whose part is not in the file, or not all of it.
@@ -87,10 +88,10 @@ pub(super) async fn download(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let backend = Arc::clone(&context.backend);
+    let services = Arc::clone(&context.services);
     let own = ["device", "format", "from", "to", "time_zone", "step"];
-    let filter = filter_beside(&parameters, (&own, &["metric"]), backend.catalog())?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let filter = filter_beside(&parameters, (&own, &["metric"]), &services.catalog)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let (format, metrics) = (
         Format::of(&parameters, &headers)?,
@@ -106,7 +107,7 @@ pub(super) async fn download(
         None => vec![(range, None)],
     };
     let subject = match device(&parameters, &filter)? {
-        Some(id) => Some(Subject::new(backend.as_ref(), id, &scope, false).await?),
+        Some(id) => Some(Subject::new(services.as_ref(), id, &scope, false).await?),
         None => None,
     };
     let mut export = Export {
@@ -131,7 +132,7 @@ pub(super) async fn download(
     }
     if let Some(subject) = &subject {
         let has_history = !first.is_empty();
-        let known = subject.is_known(backend.as_ref(), has_history, &export.gaps);
+        let known = subject.is_known(services.as_ref(), has_history, &export.gaps);
         known.await?;
     }
     let headers = head(format, subject.as_ref(), &export.gaps);
@@ -235,15 +236,15 @@ impl Export {
 
     /// The next lines, which may be none; `None` at the end.
     async fn next(&mut self) -> Result<Option<String>, Problem> {
-        let backend = Arc::clone(&self.context.backend);
+        let services = Arc::clone(&self.context.services);
         if self.parts.is_empty()
             && let Some(fleet) = &mut self.fleet
-            && let Some(devices) = fleet.next(backend.as_ref(), &self.scope).await?
+            && let Some(devices) = fleet.next(services.as_ref(), &self.scope).await?
         {
             self.add(&targets(&devices, &self.scope));
         }
         while let Some(part) = self.parts.pop() {
-            let mut inquiry = Inquiry::new(backend.as_ref());
+            let mut inquiry = Inquiry::new(services.as_ref());
             inquiry.gaps = std::mem::take(&mut self.gaps);
             let answer = inquiry.try_ask(self.query(&part)).await;
             self.gaps = inquiry.gaps;

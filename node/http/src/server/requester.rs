@@ -1,0 +1,36 @@
+//! Names the quota holder of an unauthenticated request.
+
+use axum::http::request::Parts;
+use umbel_services::access::{Requester, Reserve, of_address};
+
+use super::{Origin, Peer};
+
+const LOGIN: &str = "/api/v1/login";
+
+/// A caller without a valid token or session: its client certificate if it has one, and otherwise its address.
+pub(crate) fn of_connection(request: &Parts, is_tls: bool) -> Requester {
+    let peer = request.extensions.get::<Peer>();
+    if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
+        let hash = ring::digest::digest(&ring::digest::SHA256, leaf);
+        let start = hash.as_ref().first_chunk().copied().unwrap_or_default();
+        let name = format!("certificate {:016x}", u64::from_be_bytes(start));
+        return Requester {
+            name: Some(name.into()),
+            reserve: Reserve::None,
+        };
+    }
+    // The login page needs the console's files, which are outside of `/api`.
+    let path = request.uri.path();
+    let is_console = request.method == "GET" && !path.starts_with("/api/");
+    let (what, reserve) = if is_console || path.starts_with(LOGIN) {
+        ("login", Reserve::Logins)
+    } else {
+        ("client", Reserve::None)
+    };
+    let origin = request.extensions.get::<Origin>();
+    let origin = origin.filter(|Origin(ip)| is_tls || !ip.to_canonical().is_loopback());
+    Requester {
+        name: origin.map(|Origin(ip)| format!("{what} {}", of_address(*ip)).into()),
+        reserve,
+    }
+}

@@ -1,0 +1,23 @@
+//! Authorization for all HTTP listeners: principals, permissions, device scopes, grants, visibility and quotas.
+//!
+//! [`crate::users`] authenticates users and tokens. [`crate::identity`] authenticates devices and selects their MQTT policies.
+
+mod caller;
+mod grants;
+pub mod permissions;
+mod principal;
+mod quota;
+mod rate_limit;
+mod scope;
+mod stream;
+pub mod visibility;
+
+pub use self::{
+    caller::{Caller, PolicyDenied},
+    grants::Grantor,
+    principal::{Principal, Proof},
+    quota::{ByteRate, Permit, Pool, Requester, Reserve, Share, Shares},
+    rate_limit::{Left, Rates, WINDOW, of_address},
+    scope::Scope,
+    stream::Reader,
+};

@@ -1,0 +1,10 @@
+//! The backup file format, and the stream that writes a backup of a running cluster.
+
+pub mod format;
+mod passphrase;
+mod write;
+
+pub use self::{
+    passphrase::{Wrapped, passphrase_in},
+    write::stream,
+};

@@ -1,0 +1,47 @@
+//! Device values that the feed and the HTTP API share.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::device::Presence;
+use utoipa::ToSchema;
+
+/// The presence state of a device, according to its shard owner.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// The device is registered but has never connected.
+    Never,
+    /// The device is connected, or sends heartbeats.
+    Online,
+    /// The device's gateway failed, and the grace period has not ended.
+    Stale,
+    /// The device is disconnected.
+    Offline,
+}
+
+impl From<Presence> for State {
+    fn from(presence: Presence) -> Self {
+        match presence {
+            Presence::Never => Self::Never,
+            Presence::Online => Self::Online,
+            Presence::Stale => Self::Stale,
+            Presence::Offline => Self::Offline,
+        }
+    }
+}
+
+/// The presence of this name.
+pub fn presence(name: &str) -> Option<Presence> {
+    [
+        Presence::Never,
+        Presence::Online,
+        Presence::Stale,
+        Presence::Offline,
+    ]
+    .into_iter()
+    .find(|presence| presence.as_str() == name)
+}
+
+/// The classic shadow's name in our API.
+pub const CLASSIC: &str = "$classic";

@@ -1,0 +1,56 @@
+//! Settings of MQTT and device authentication.
+
+use std::collections::BTreeMap;
+
+use umbel_core::{catalog::Name, device::Admission, policy::Policy};
+
+#[derive(Default)]
+pub struct IdentitySettings {
+    /// The MQTT listeners, by name.
+    pub listeners: BTreeMap<String, ListenerAuth>,
+    pub admission: Admission,
+    /// Overrides the catalog's default policy for devices.
+    pub device_policy: Option<Policy>,
+    /// Overrides the catalog's default policy for apps.
+    pub app_policy: Option<Policy>,
+    pub users: Vec<StaticUser>,
+}
+
+/// The authentication method of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuthMethod {
+    Certificate,
+    SharedCertificate,
+    ClientId,
+    Password,
+    Anonymous,
+}
+
+/// How a listener tells who connects.
+pub struct ListenerAuth {
+    pub identity: AuthMethod,
+    /// Common names of certificates that many devices share.
+    pub shared: Vec<String>,
+}
+
+/// See `[[user]]`.
+#[derive(Clone, Debug)]
+pub struct StaticUser {
+    /// User name.
+    pub name: String,
+    /// Argon2id hash in PHC form.
+    pub password_hash: String,
+    /// What the user may do.
+    pub policy: UserPolicy,
+}
+
+/// What an app may do.
+#[derive(Clone, Debug)]
+pub enum UserPolicy {
+    /// What its own file says.
+    Own(Policy),
+    /// What a policy of the catalog says.
+    Named(Name),
+    /// What all apps may do.
+    OfApps,
+}

@@ -1,0 +1,174 @@
+//! Derives the settings of each component from the configuration.
+
+use umbel_core::{configuration::Terms, device, ids::NodeId};
+use umbel_mqtt::broker;
+use umbel_services::{
+    ServiceSettings,
+    catalog::{CatalogSettings, Configured},
+    certificates::{CertificateSettings, IssuerSettings},
+    events::MediaSettings,
+    identity::{AuthMethod, IdentitySettings, ListenerAuth, proofs},
+    sinks::SinkSettings,
+    sites::SiteSettings,
+    users::UserSettings,
+};
+
+use crate::config::{Admission, Config, Identity, ListenerKind};
+
+pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
+    let configured = config.own.iter().map(|own| Configured {
+        kind: own.kind,
+        name: own.name.clone(),
+        node: node.0,
+        file: own.file.display().to_string(),
+    });
+    ServiceSettings {
+        catalog: CatalogSettings {
+            configured: configured.collect(),
+            terms: terms(config),
+            shadow_fields: config.devices.shadow_fields.clone(),
+        },
+        certificates: CertificateSettings {
+            proofs: proofs(&identity(config)),
+            ca_file: config.tls.as_ref().map(|tls| tls.ca.clone()),
+        },
+        issuer: issuer(config),
+        sites: SiteSettings {
+            api_certificate: config.api.as_ref().map(|api| api.pair.certificate.clone()),
+        },
+    }
+}
+
+fn issuer(config: &Config) -> IssuerSettings {
+    let listeners = || config.listeners.iter();
+    let for_devices = listeners().find(|listener| {
+        listener.kind == ListenerKind::Tls && listener.identity == Identity::Certificate
+    });
+    IssuerSettings {
+        admission: admission(config),
+        hooks: config.provisioning.clone(),
+        mqtt_listener: for_devices.map(|listener| (listener.name.clone(), listener.bind.port())),
+        server_certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
+        shared_names: listeners()
+            .flat_map(|listener| listener.certificates.clone())
+            .collect(),
+    }
+}
+
+pub(super) fn identity(config: &Config) -> IdentitySettings {
+    let listeners = config.listeners.iter().map(|listener| {
+        let identity = match listener.identity {
+            Identity::Certificate => AuthMethod::Certificate,
+            Identity::SharedCertificate => AuthMethod::SharedCertificate,
+            Identity::ClientId => AuthMethod::ClientId,
+            Identity::Password => AuthMethod::Password,
+            Identity::Anonymous => AuthMethod::Anonymous,
+        };
+        let shared = listener.certificates.clone();
+        (listener.name.clone(), ListenerAuth { identity, shared })
+    });
+    IdentitySettings {
+        listeners: listeners.collect(),
+        admission: admission(config),
+        device_policy: config.policies.device.clone(),
+        app_policy: config.policies.app.clone(),
+        users: config.users.clone(),
+    }
+}
+
+pub(super) fn users(config: &Config) -> UserSettings {
+    UserSettings {
+        data_dir: config.node.data_dir.clone(),
+        oidc: config.oidc.clone(),
+        admin_password_file: config.node.admin_password_file.clone(),
+        aws_credentials_file: config.node.aws_credentials_file.clone(),
+        ca_file: config.tls.as_ref().map(|tls| tls.ca.clone()),
+    }
+}
+
+pub(super) fn media(config: &Config) -> MediaSettings {
+    MediaSettings {
+        files: config.events.media.clone(),
+        event_retention: config.events.keep,
+        data_dir: config.node.data_dir.clone(),
+    }
+}
+
+pub(super) fn sinks(config: &Config) -> SinkSettings {
+    SinkSettings {
+        data_dir: config.node.data_dir.clone(),
+        reserve_bytes: config.storage.reserve,
+        history_bytes: config
+            .history
+            .as_ref()
+            .map_or(0, |history| history.free_bytes_min),
+    }
+}
+
+const fn admission(config: &Config) -> device::Admission {
+    match config.devices.admission {
+        Admission::Open => device::Admission::Open,
+        Admission::Listed => device::Admission::Listed,
+    }
+}
+
+/// How configurations reach devices: what they should have and what they report share a document.
+fn terms(config: &Config) -> Terms {
+    Terms {
+        shadow: config.configurations.shadow.clone(),
+        bytes_max: config.shadows.max_document_size / 2,
+        depth_max: config.shadows.max_depth,
+    }
+}
+
+pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
+    let mut rules = device::Rules {
+        grace: config.actors.reconnect_grace,
+        forget_unproven: config.devices.forget_unproven_after,
+        heartbeats: config.devices.heartbeats.clone(),
+        shadow_fields: config.devices.shadow_fields.clone(),
+        ..Default::default()
+    };
+    rules.admission = admission(config);
+    rules.proofs = proofs(&identity(config));
+    rules.shadow.document_bytes = config.shadows.max_document_size;
+    rules.shadow.depth = config.shadows.max_depth;
+    rules.configuration = terms(config);
+    umbel_actors::Config {
+        configurations_per_second: config.configurations.devices_per_second,
+        sleep_after: config.actors.sleep_after.unwrap_or_default(),
+        awake_max: config.actors.awake_max,
+        events: config.events.limits,
+        named_shadows_max: config.quotas.named_shadows,
+        audit_kept: config.audit.keep,
+        rules,
+        ..Default::default()
+    }
+}
+
+pub(super) fn broker(config: &Config) -> broker::Config {
+    let mqtt = &config.mqtt;
+    broker::Config {
+        session_expiry_max: mqtt.session_expiry_max,
+        keep_alive_max: mqtt.keep_alive_max,
+        receive_maximum: mqtt.receive_maximum,
+        packet_bytes_max: mqtt.max_packet_size,
+        topic_alias_max: mqtt.topic_alias_maximum,
+        subscriptions_max: mqtt.subscriptions_max,
+        sessions_max: mqtt.sessions_max,
+        topics: umbel_core::topic::Limits {
+            bytes_max: mqtt.topic_bytes_max,
+            levels_max: mqtt.topic_levels_max,
+        },
+        queue_messages_max: mqtt.queue_messages_max,
+        queue_bytes_max: mqtt.queue_bytes_max,
+        stored_messages_max: mqtt.queue_messages_max as u64,
+        stored_bytes_max: mqtt.queue_bytes_max as u64,
+        retained_messages_max: mqtt.retained_messages_max,
+        retained_bytes_max: mqtt.retained_bytes_max as u64,
+        retained_messages_per_client: config.quotas.retained_messages,
+        delta_on_subscribe: config.shadows.delta_on_subscribe,
+        retained_bytes_per_client: config.quotas.retained_bytes,
+        ..Default::default()
+    }
+}
