@@ -29,7 +29,7 @@ const CERTIFICATES_AT_ONCE: usize = 1_000;
 
 /// Whom rules ask.
 #[derive(Clone)]
-pub struct Sources {
+pub(crate) struct Sources {
     pub catalog: Arc<CatalogStore>,
     pub router: FleetRouter,
     pub cluster: ClusterService,

@@ -13,7 +13,7 @@ const AT_ONCE: usize = 2;
 const WAITING_MAX: usize = 32;
 
 /// See the module.
-pub struct KeyMaker {
+pub(crate) struct KeyMaker {
     /// Who may wait.
     places: Semaphore,
     /// Who is served.
@@ -31,7 +31,7 @@ impl Default for KeyMaker {
 
 impl KeyMaker {
     /// Makes a key. With too many before it, it is busy at once.
-    pub async fn make(&self, kind: KeyKind) -> Result<NewKey, Unsigned> {
+    pub(crate) async fn make(&self, kind: KeyKind) -> Result<NewKey, Unsigned> {
         if kind != KeyKind::Rsa2048 {
             return NewKey::make(kind).map_err(|error| Unsigned::Failed(error.to_string()));
         }

@@ -16,7 +16,7 @@ pub(super) type FirstUse = (CertificateDer<'static>, DeviceId);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct FirstUses(Mutex<Queue>);
+pub(crate) struct FirstUses(Mutex<Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -45,7 +45,7 @@ impl FirstUses {
     }
 
     /// Removes the oldest entries.
-    pub fn take(&self, limit: usize) -> Vec<FirstUse> {
+    pub(crate) fn take(&self, limit: usize) -> Vec<FirstUse> {
         let mut queue = self.0.lock();
         let count = limit.min(queue.waiting.len());
         let taken: Vec<_> = queue.waiting.drain(..count).collect();

@@ -15,7 +15,7 @@ const SEEN_MAX: usize = 900_000;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Uses(Mutex<Hour>);
+pub(crate) struct Uses(Mutex<Hour>);
 
 #[derive(Debug, Default)]
 struct Hour {
@@ -42,7 +42,7 @@ impl Uses {
     }
 
     /// What is to be noted now, and no more than this.
-    pub fn take(&self, limit: usize) -> Vec<(CertificateId, Timestamp)> {
+    pub(crate) fn take(&self, limit: usize) -> Vec<(CertificateId, Timestamp)> {
         let due = &mut self.0.lock().due;
         let rest = due.split_off(due.len().min(limit));
         mem::replace(due, rest)

@@ -17,7 +17,7 @@ pub struct Busy;
 
 /// The place where all hashes of a node are computed. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Hashes {
+pub(crate) struct Hashes {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
     /// Checked for users that do not exist, so that they take as long as those that do.
@@ -25,7 +25,7 @@ pub struct Hashes {
 }
 
 impl Hashes {
-    pub fn new() -> Result<Self, password_hash::Error> {
+    pub(crate) fn new() -> Result<Self, password_hash::Error> {
         Ok(Self {
             turns: Arc::new(Semaphore::new(AT_ONCE)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
@@ -35,7 +35,7 @@ impl Hashes {
 
     /// Whether a password is the one of a hash. Without a hash it never is, and takes as long. `is_late` is asked when its
     /// turn comes.
-    pub async fn verify<E: From<Busy>>(
+    pub(crate) async fn verify<E: From<Busy>>(
         &self,
         hash: Option<&str>,
         password: Vec<u8>,

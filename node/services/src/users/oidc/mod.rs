@@ -39,7 +39,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const SECRET_CHARACTERS: usize = 32;
 
 /// The identity provider.
-pub struct Oidc {
+pub(crate) struct Oidc {
     settings: OidcSettings,
     web: Web,
     places: Semaphore,
@@ -73,7 +73,7 @@ struct Keys {
 }
 
 impl Oidc {
-    pub fn new(settings: OidcSettings) -> Self {
+    pub(crate) fn new(settings: OidcSettings) -> Self {
         Self {
             web: Web::new(settings.roots.clone()),
             settings,
