@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use umbel_core::{
-    audit::{Entry, Proof, Stamp},
-    ids::ShardId,
-};
+use umbel_core::audit::{Entry, Proof, Stamp};
+use umbel_storage::Refusal;
 
 use crate::{
-    memory::NOW,
+    node::NOW,
     support::{Api, JSON, MERGE},
 };
 
@@ -38,7 +36,7 @@ async fn latest(api: &Api) -> Value {
 
 #[tokio::test]
 async fn a_change_of_a_device_is_told_with_what_was_and_what_is() {
-    let api = Api::new();
+    let api = Api::new().await;
     let lamp = "/api/v1/devices/lamp";
     let made = r#"{"site":"hq","tags":{"floor":"1"}}"#;
     assert_eq!(api.send("PUT", lamp, &[JSON], made).await.status, 201);
@@ -74,8 +72,8 @@ async fn a_change_of_a_device_is_told_with_what_was_and_what_is() {
 
 #[tokio::test]
 async fn shadows_clients_and_the_cluster_are_in_the_log_and_no_token_is() {
-    let api = Api::new();
-    api.memory.add_client("app/1");
+    let api = Api::new().await;
+    api.node.connect("app/1").await;
     let shadow = "/api/v1/devices/lamp/shadows/$classic";
     for (method, uri, body, told) in [
         (
@@ -124,7 +122,7 @@ async fn shadows_clients_and_the_cluster_are_in_the_log_and_no_token_is() {
 
 #[tokio::test]
 async fn what_people_define_is_in_the_log_once_for_each_change() {
-    let api = Api::new();
+    let api = Api::new().await;
     let (sites, hq) = ("/api/v1/sites", "/api/v1/sites/hq");
     let one = json!({"address": "1 Main St"});
     let two = json!({"address": "2 Main St"});
@@ -168,8 +166,8 @@ async fn what_people_define_is_in_the_log_once_for_each_change() {
 
 #[tokio::test]
 async fn what_changed_nothing_is_not_in_the_log() {
-    let api = Api::new();
-    api.memory.add_device("lamp", r#"{"site":"hq"}"#);
+    let api = Api::new().await;
+    api.node.add_device("lamp", r#"{"site":"hq"}"#).await;
     let lamp = "/api/v1/devices/lamp";
     for (method, uri, body) in [
         ("GET", lamp, ""),
@@ -192,11 +190,9 @@ async fn what_changed_nothing_is_not_in_the_log() {
 
 #[tokio::test]
 async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
-    let api = Api::new();
-    api.memory.add_device("lamp", "{}");
-    api.memory
-        .is_stuck
-        .store(true, std::sync::atomic::Ordering::Relaxed);
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
+    api.node.ledger.hold();
     {
         let asked = api.send(
             "PATCH",
@@ -207,12 +203,8 @@ async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
         let gone = tokio::time::timeout(Duration::from_millis(50), asked).await;
         assert!(gone.is_err(), "it waits");
     }
-    api.memory
-        .is_stuck
-        .store(false, std::sync::atomic::Ordering::Relaxed);
-    api.memory.unstick.notify_waiters();
-    let told = || api.memory.with(|tables| tables.log.len());
-    while told() == 0 {
+    api.node.ledger.release();
+    while log(&api, "").await.is_empty() {
         sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(latest(&api).await[6], json!({"site": "hq"}));
@@ -220,29 +212,26 @@ async fn a_change_outlives_the_client_that_asked_for_it_and_is_told() {
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_that_cannot_be_written_holds_nobody_up_and_follows_later() {
-    let api = Api::new();
-    api.memory.add_device("lamp", "{}");
-    api.memory.with(|tables| tables.is_read_only = true);
-    let patch = r#"{"site":"hq"}"#;
-    let answer = api
-        .send("PATCH", "/api/v1/devices/lamp", &[MERGE], patch)
-        .await;
-    assert_eq!(answer.status, 200);
+    let api = Api::new().await;
+    // The shards store the audit log, but not the catalog.
+    api.node.ledger.refuse(Some(Refusal::StorageFull));
+    let site = r#"{"spec":{"address":"here"}}"#;
+    let answer = api.send("PUT", "/api/v1/sites/hq", &[JSON], site).await;
+    assert_eq!(answer.status, 201);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(log(&api, "").await, [] as [Value; 0]);
-    api.memory.with(|tables| tables.is_read_only = false);
+    api.node.ledger.refuse(None);
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(latest(&api).await[6], json!({"site": "hq"}));
+    assert_eq!(latest(&api).await[6], json!({"address": "here"}));
 }
 
 #[tokio::test(start_paused = true)]
 async fn refused_tries_are_one_entry_that_counts_them() {
-    let api = Api::new();
-    api.memory
-        .with(|tables| tables.refused = Some(umbel_actors::Refused::NotListed));
+    let api = Api::new().await;
+    let cross_site = [MERGE, ("sec-fetch-site", "cross-site")];
     for _ in 0..20 {
         let answer = api
-            .send("PATCH", "/api/v1/devices/lamp", &[MERGE], "{}")
+            .send("PATCH", "/api/v1/devices/lamp", &cross_site, "{}")
             .await;
         assert_eq!(answer.status, 403);
     }
@@ -260,7 +249,7 @@ async fn refused_tries_are_one_entry_that_counts_them() {
 }
 
 /// Entries a second apart, the latest now.
-fn fill(api: &Api, count: u64) {
+async fn fill(api: &Api, count: u64) {
     let entry = |number: u64| Entry {
         stamp: Stamp {
             at: umbel_core::time::Timestamp::from_millis(
@@ -288,13 +277,18 @@ fn fill(api: &Api, count: u64) {
         count: 1,
     };
     let entries = (0..count).map(entry).collect();
-    api.memory.with(|tables| tables.log = entries);
+    api.node
+        .services
+        .fleet
+        .note(entries)
+        .await
+        .expect("written");
 }
 
 #[tokio::test]
 async fn the_log_is_read_in_pages_by_person_kind_and_time() {
-    let api = Api::new();
-    fill(&api, 10);
+    let api = Api::new().await;
+    fill(&api, 10).await;
     let numbers = async |query: &str| -> Vec<String> {
         let entries = log(&api, query).await;
         let ids = entries
@@ -319,7 +313,7 @@ async fn the_log_is_read_in_pages_by_person_kind_and_time() {
         let refused = api.get(&format!("/api/v1/audit?{bad}")).await;
         refused.is_problem(400, "invalid-request");
     }
-    api.memory.with(|tables| tables.missing = vec![ShardId(3)]);
+    api.node.lose_shard(3);
     assert_eq!(
         api.get("/api/v1/audit").await.json()["missing_shards"],
         json!([3])
@@ -328,10 +322,10 @@ async fn the_log_is_read_in_pages_by_person_kind_and_time() {
 
 #[tokio::test]
 async fn a_hundred_thousand_entries_are_exported_one_a_line() {
-    let api = Api::new();
-    fill(&api, 100_000);
-    api.memory
-        .with(|tables| tables.missing = vec![ShardId(3), ShardId(5)]);
+    let api = Api::new().await;
+    api.node.lose_shard(3);
+    api.node.lose_shard(5);
+    fill(&api, 100_000).await;
     let accept = [("accept", "application/x-ndjson")];
     let answer = api.send("GET", "/api/v1/audit?by=anna", &accept, "").await;
     assert_eq!(answer.header("content-type"), "application/x-ndjson");

@@ -1,105 +1,21 @@
 //! What people define, over HTTP.
 
-use std::{net::Ipv4Addr, sync::Mutex};
+use std::net::Ipv4Addr;
 
 use axum::Extension;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use umbel_core::catalog::{
-    Catalog, Change, Decision, Kind, Name, Outcome, Rejected, Resource, decide,
-};
-use umbel_http::{
-    Limits,
-    catalog::{Definitions, Prepared, Refused},
-    port::BoxFuture,
-    server::Origin,
-};
+use umbel_core::catalog::Kind;
+use umbel_http::{Limits, server::Origin};
 
 use crate::{
-    memory::{Memory, NOW},
+    node::TestNode,
     support::{Api, JSON, MERGE, call, open},
 };
 
-/// A catalog that decides by core's rules, and keeps what was.
-#[derive(Default)]
-pub struct Shelf(Mutex<Kept>);
-
-#[derive(Default)]
-struct Kept {
-    catalog: Catalog,
-    revision: u64,
-    older: Vec<(Kind, Name, Resource)>,
-    refuses: Option<Refused>,
-}
-
-impl Shelf {
-    fn refuse(&self, refused: Refused) {
-        self.0.lock().expect("whole").refuses = Some(refused);
-    }
-}
-
-impl Definitions for Shelf {
-    fn now(&self) -> umbel_core::time::Timestamp {
-        NOW
-    }
-
-    fn read(&self, read: &mut dyn FnMut(&Catalog)) {
-        read(&self.0.lock().expect("whole").catalog);
-    }
-
-    fn older(&self, kind: Kind, name: &Name) -> Result<Option<Vec<Resource>>, Refused> {
-        let kept = self.0.lock().expect("whole");
-        let older = kept.older.iter().rev();
-        let older = older.filter(|(of, other, _)| (*of, other) == (kind, name));
-        let is_there = kept.catalog.get(kind, name).is_some();
-        Ok(is_there.then(|| older.map(|(_, _, older)| older.clone()).collect()))
-    }
-
-    fn prepare(&self, change: Change) -> BoxFuture<'_, Result<Prepared, Refused>> {
-        let secret = None;
-        Box::pin(std::future::ready(Ok(Prepared { change, secret })))
-    }
-
-    fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>> {
-        let mut kept = self.0.lock().expect("whole");
-        let outcome = kept.change(&change);
-        Box::pin(std::future::ready(outcome))
-    }
-}
-
-impl Kept {
-    fn change(&mut self, change: &Change) -> Result<Outcome, Refused> {
-        if let Some(refused) = self.refuses.take() {
-            return Err(refused);
-        }
-        let (kind, name) = (change.kind, &change.name);
-        let revision = self.revision + 1;
-        let decided = decide(&self.catalog, change, revision, NOW)?;
-        let before = self.catalog.get(kind, name).cloned();
-        let outcome = match (decided, &before) {
-            (Decision::Keep(since), _) => return Ok(Outcome::Unchanged(since)),
-            (Decision::Put(made), before) => {
-                self.catalog.put(kind, name, Some(made));
-                match before {
-                    Some(_) => Outcome::Changed(revision),
-                    None => Outcome::Created(revision),
-                }
-            },
-            (Decision::Delete, _) => {
-                self.catalog.put(kind, name, None);
-                Outcome::Deleted(revision)
-            },
-        };
-        let before = before.map(|before| (kind, name.clone(), before.as_ref().clone()));
-        self.older.extend(before);
-        self.revision = revision;
-        Ok(outcome)
-    }
-}
-
 #[tokio::test]
 async fn a_resource_is_made_read_changed_and_deleted() {
-    let api = Api::new();
+    let api = Api::new().await;
     let body = r#"{"name":"hq","spec":{"address":"1 Main St","time_zone":"Europe/Berlin"}}"#;
     let made = api.send("POST", "/api/v1/sites", &[JSON], body).await;
     assert_eq!((made.status, made.header("etag")), (201, "\"1\""));
@@ -148,10 +64,10 @@ async fn a_resource_is_made_read_changed_and_deleted() {
 
 #[tokio::test]
 async fn a_site_knows_its_devices_unless_their_owners_are_silent() {
-    let api = Api::new();
+    let api = Api::new().await;
     for (id, site) in [("a", "hq"), ("b", "hq"), ("c", "plant")] {
         let said = json!({ "site": site }).to_string();
-        api.memory.add_device(id, &said);
+        api.node.add_device(id, &said).await;
     }
     for site in ["hq", "quay"] {
         let path = format!("/api/v1/sites/{site}");
@@ -164,14 +80,13 @@ async fn a_site_knows_its_devices_unless_their_owners_are_silent() {
     assert_eq!(counted().await, [2, 0]);
     let site = api.get("/api/v1/sites/hq").await.json();
     assert_eq!(site["device_count"], 2);
-    api.memory
-        .with(|tables| tables.refused = Some(umbel_actors::Refused::Unavailable));
+    api.node.fail_owners(umbel_actors::Refused::Unavailable);
     assert_eq!(counted().await, [Value::Null, Value::Null]);
 }
 
 #[tokio::test]
 async fn a_list_is_paged_by_names() {
-    let api = Api::new();
+    let api = Api::new().await;
     for name in ["c", "a", "b"] {
         let path = format!("/api/v1/groups/{name}");
         let made = api.send("PUT", &path, &[JSON], r#"{"spec":{}}"#).await;
@@ -197,7 +112,7 @@ async fn a_list_is_paged_by_names() {
 
 #[tokio::test]
 async fn a_dry_run_answers_as_the_change_would_and_changes_nothing() {
-    let api = Api::new();
+    let api = Api::new().await;
     let good = r#"{"spec":{"description":"x"}}"#;
     let path = "/api/v1/groups/doors";
     let trial = format!("{path}?dry_run=true");
@@ -223,7 +138,7 @@ async fn a_dry_run_answers_as_the_change_would_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
-    let api = Api::new();
+    let api = Api::new().await;
     let policy = r#"{"spec":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}}"#;
     let put = async |path: &str, body: &str| api.send("PUT", path, &[JSON], body).await;
     assert_eq!(put("/api/v1/policies/shop", policy).await.status, 201);
@@ -263,31 +178,17 @@ async fn a_refusal_says_what_is_wrong_and_who_needs_it() {
     api.send("DELETE", "/api/v1/roles/x", &[], "")
         .await
         .is_problem(404, "not-found");
-    for (refused, status, slug) in [
-        (Refused::NoQuorum, 503, "no-quorum"),
-        (Refused::StorageFull, 503, "storage-full"),
-        (Refused::Unknown, 504, "outcome-unknown"),
-        (Refused::Internal("x".to_owned()), 500, "internal"),
-        (
-            Rejected::TooOld {
-                oldest: "0.1.0".to_owned(),
-            }
-            .into(),
-            409,
-            "conflict",
-        ),
-    ] {
-        api.memory.shelf.refuse(refused);
-        put("/api/v1/sites/x", r#"{"spec":{}}"#)
-            .await
-            .is_problem(status, slug);
-    }
+    api.node.log.set_full(true);
+    put("/api/v1/sites/x", r#"{"spec":{}}"#)
+        .await
+        .is_problem(503, "storage-full");
 }
 
 #[tokio::test]
 async fn only_programs_of_this_machine_are_let_in() {
     let (_stop, stopped) = watch::channel(false);
-    let router = open(Memory::new(), &Limits::default(), stopped);
+    let node = TestNode::new().await;
+    let router = open(&node, &Limits::default(), stopped);
     let ask = async |ip: Ipv4Addr, host: &str| {
         let router = router.clone().layer(Extension(Origin(ip.into())));
         call(&router, "GET", "/api/v1/sites", &[("host", host)], "").await
@@ -306,7 +207,7 @@ async fn only_programs_of_this_machine_are_let_in() {
 /// The description of a spec and the check of it are two texts.
 #[tokio::test]
 async fn each_member_that_is_described_is_known_and_no_other() {
-    let api = Api::new();
+    let api = Api::new().await;
     let document = api.get("/api/openapi.json").await.json();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
         let words = kind.singular().split('-');

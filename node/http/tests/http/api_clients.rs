@@ -1,16 +1,19 @@
-use serde_json::json;
-use umbel_actors::Quarantined;
-use umbel_core::ids::{ClientId, ShardId};
-use umbel_http::port::Check;
-use umbel_mqtt::broker::Kick;
+use std::time::Duration;
 
-use crate::{memory::NOW, support::Api};
+use serde_json::json;
+use tokio::time::sleep;
+use umbel_services::health::Check;
+
+use crate::{
+    node::{CRASHING_DEVICE, device},
+    support::Api,
+};
 
 #[tokio::test]
 async fn clients_are_listed_in_pages() {
-    let api = Api::new();
+    let api = Api::new().await;
     for id in ["a", "b/ü", "c"] {
-        api.memory.add_client(id);
+        api.node.connect(id).await;
     }
     let first = api.get("/api/v1/clients?limit=2").await;
     assert_eq!(first.json()["items"][1]["id"], "b/ü");
@@ -27,19 +30,19 @@ async fn clients_are_listed_in_pages() {
 
 #[tokio::test]
 async fn a_list_of_clients_names_shards_that_nobody_could_read() {
-    let api = Api::new();
-    api.memory.add_client("a");
+    let api = Api::new().await;
+    api.node.connect("a").await;
     let whole = api.get("/api/v1/clients").await.json();
     assert_eq!(whole.get("missing_shards"), None);
-    api.memory.with(|tables| tables.missing = vec![ShardId(3)]);
+    api.node.lose_shard(3);
     let part = api.get("/api/v1/clients").await.json();
     assert_eq!(part["missing_shards"], json!([3]));
 }
 
 #[tokio::test]
 async fn a_client_is_shown_whatever_its_id_holds() {
-    let api = Api::new();
-    api.memory.add_client("b/ü");
+    let api = Api::new().await;
+    api.node.connect("b/ü").await;
     let client = api.get("/api/v1/clients/b%2F%C3%BC").await;
     assert_eq!(client.status, 200);
     assert_eq!(
@@ -56,9 +59,9 @@ async fn a_client_is_shown_whatever_its_id_holds() {
 
 #[tokio::test]
 async fn a_kick_ends_the_connection_as_asked() {
-    let api = Api::new();
-    api.memory.add_client("a");
-    api.memory.add_client("b");
+    let api = Api::new().await;
+    let mut wills = api.node.subscribe("watcher", &["wills/#"]).await;
+    let (a, b) = (api.node.connect("a").await, api.node.connect("b").await);
     assert_eq!(
         api.send("DELETE", "/api/v1/clients/a", &[], "")
             .await
@@ -67,16 +70,13 @@ async fn a_kick_ends_the_connection_as_asked() {
     );
     let uri = "/api/v1/clients/b?clean_session=true&prevent_will=true";
     assert_eq!(api.send("DELETE", uri, &[], "").await.status, 204);
-    let kicked = api.memory.with(|tables| tables.kicked.clone());
-    let hard = Kick {
-        clean_session: true,
-        prevent_will: true,
-    };
-    assert_eq!(
-        kicked,
-        [("a".to_owned(), Kick::default()), ("b".to_owned(), hard)]
-    );
-    api.send("DELETE", "/api/v1/clients/a", &[], "")
+    a.closed().await;
+    b.closed().await;
+    assert_eq!(wills.message().await.topic, "wills/a");
+    api.node.connect("c").await.lose_connection().await;
+    assert_eq!(wills.message().await.topic, "wills/c", "b has no will");
+    assert!(api.node.has_session("a") && !api.node.has_session("b"));
+    api.send("DELETE", "/api/v1/clients/b", &[], "")
         .await
         .is_problem(404, "not-found");
     let bad = "/api/v1/clients/b?prevent_will=maybe";
@@ -85,22 +85,31 @@ async fn a_kick_ends_the_connection_as_asked() {
         .is_problem(400, "invalid-request");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quarantined_devices_are_listed_and_released() {
-    let api = Api::new();
-    let one = Quarantined {
-        device: ClientId::parse("sick").expect("an id"),
-        since: NOW,
-        failures: 3,
-        message: "panicked".to_owned(),
-    };
-    api.memory.with(|tables| tables.quarantined.push(one));
+    let api = Api::new().await;
+    let services = &api.node.services;
+    while services
+        .fleet
+        .quarantined()
+        .await
+        .expect("a list")
+        .is_empty()
+    {
+        drop(
+            services
+                .devices
+                .create(&device(CRASHING_DEVICE), "{}".into())
+                .await,
+        );
+        sleep(Duration::from_millis(500)).await;
+    }
     let listed = api.get("/api/v1/quarantine").await.json();
     assert_eq!(
         listed["items"],
         json!([{
             "id": "sick",
-            "reason": "3 failures, the last: panicked",
+            "reason": "5 failures, the last: panicked",
             "since": "2026-11-20T17:14:33.042Z"
         }])
     );
@@ -117,14 +126,13 @@ async fn quarantined_devices_are_listed_and_released() {
 
 #[tokio::test]
 async fn readiness_names_the_check_that_fails() {
-    let api = Api::new();
+    let api = Api::new().await;
     let check = |name, ok| Check {
         name,
         ok,
         detail: "why".to_owned(),
     };
-    api.memory
-        .with(|tables| tables.checks = vec![check("storage", true), check("shards", true)]);
+    *api.node.health.checks.lock() = vec![check("storage", true), check("shards", true)];
     let ready = api.get("/readyz").await;
     assert_eq!(
         (ready.status, ready.json()),
@@ -136,7 +144,7 @@ async fn readiness_names_the_check_that_fails() {
             .map(Vec::len),
         Some(2)
     );
-    api.memory.with(|tables| tables.checks[1].ok = false);
+    api.node.health.checks.lock()[1].ok = false;
     let failing = api.get("/readyz").await;
     assert_eq!(failing.status, 503);
     let expected = json!([{"name": "shards", "ok": false, "detail": "why"}]);
@@ -145,7 +153,7 @@ async fn readiness_names_the_check_that_fails() {
 
 #[tokio::test]
 async fn a_node_that_stops_is_alive_and_not_ready() {
-    let api = Api::new();
+    let api = Api::new().await;
     api.stop.send_replace(true);
     assert_eq!(api.get("/livez").await.status, 200);
     let answer = api.get("/readyz").await;
@@ -157,7 +165,7 @@ async fn a_node_that_stops_is_alive_and_not_ready() {
 
 #[tokio::test]
 async fn metrics_are_in_the_prometheus_text_format() {
-    let answer = Api::new().get("/metrics").await;
+    let answer = Api::new().await.get("/metrics").await;
     assert_eq!(
         answer.header("content-type"),
         "text/plain; version=0.0.4; charset=utf-8"

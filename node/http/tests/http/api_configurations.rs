@@ -21,8 +21,8 @@ async fn ask(api: &Api, has: &str) -> Option<Value> {
 
 #[tokio::test]
 async fn a_device_that_polls_gets_what_is_new_once() {
-    let api = Api::new();
-    api.memory.add_device("d", r#"{"type":"camera"}"#);
+    let api = Api::new().await;
+    api.node.add_device("d", r#"{"type":"camera"}"#).await;
     api.get(CONFIG).await.is_problem(404, "not-found");
     define(&api, json!({"v2.9": {"a": {"b": 1}}})).await;
     let first = api.get(CONFIG).await.json();
@@ -53,8 +53,8 @@ async fn a_device_that_polls_gets_what_is_new_once() {
 
 #[tokio::test]
 async fn a_version_with_a_mark_is_sent_back_as_it_is() {
-    let api = Api::new();
-    api.memory.add_device("d", r#"{"type":"camera"}"#);
+    let api = Api::new().await;
+    api.node.add_device("d", r#"{"type":"camera"}"#).await;
     define(&api, json!({"v1.0": {"a": 1}})).await;
     assert_eq!(ask(&api, "v1.0").await, None);
     let own = r#"{"attributes":{"config-patch":"{\"a\":3}"}}"#;
@@ -67,9 +67,9 @@ async fn a_version_with_a_mark_is_sent_back_as_it_is() {
 
 #[tokio::test]
 async fn who_says_what_is_told_to_those_who_ask() {
-    let api = Api::new();
+    let api = Api::new().await;
     let own = r#"{"type":"camera","attributes":{"config-patch":"{\"b\":3}"}}"#;
-    api.memory.add_device("d", own);
+    api.node.add_device("d", own).await;
     define(&api, json!({"v1.0": {"a": 1, "b": 2}})).await;
     let told = api.get(&format!("{CONFIG}?origin=true")).await.json();
     assert_eq!(
@@ -83,8 +83,8 @@ async fn who_says_what_is_told_to_those_who_ask() {
 
 #[tokio::test]
 async fn what_somebody_else_wrote_into_the_shadow_is_told_as_it_is() {
-    let api = Api::new();
-    api.memory.add_device("d", r#"{"type":"camera"}"#);
+    let api = Api::new().await;
+    api.node.add_device("d", r#"{"type":"camera"}"#).await;
     let theirs = r#"{"desired":{"interval":5}}"#;
     let path = "/api/v1/devices/d/shadows/config";
     api.send("PATCH", path, &[MERGE], theirs).await;

@@ -1,25 +1,24 @@
 use serde_json::json;
-use umbel_core::ids::ShardId;
 
 use crate::support::{Api, JSON};
 
 /// Three devices at two sites, and one nowhere.
-fn fleet() -> Api {
-    let api = Api::new();
+async fn fleet() -> Api {
+    let api = Api::new().await;
     for (id, patch) in [
         ("a", r#"{"site":"hq","type":"camera"}"#),
         ("b", r#"{"site":"hq"}"#),
         ("c", r#"{"site":"plant","type":"camera"}"#),
         ("d", r#"{"type":"camera"}"#),
     ] {
-        api.memory.add_device(id, patch);
+        api.node.add_device(id, patch).await;
     }
     api
 }
 
 #[tokio::test]
 async fn devices_are_counted_by_query_and_filters() {
-    let api = fleet();
+    let api = fleet().await;
     for (query, count) in [("q=*", 4), ("q=site:hq", 2), ("q=*&type=camera&site=hq", 1)] {
         let answer = api.get(&format!("/api/v1/devices/count?{query}")).await;
         assert_eq!(answer.json(), json!({ "count": count }), "{query}");
@@ -31,7 +30,7 @@ async fn devices_are_counted_by_query_and_filters() {
 
 #[tokio::test]
 async fn values_are_counted_those_first_that_most_have() {
-    let api = fleet();
+    let api = fleet().await;
     let counts = async |query: &str| api.get(&format!("/api/v1/devices/counts?{query}")).await;
     let all = counts("by=site").await.json();
     let items = json!([{ "value": "hq", "count": 2 }, { "value": "plant", "count": 1 }]);
@@ -49,8 +48,8 @@ async fn values_are_counted_those_first_that_most_have() {
 
 #[tokio::test]
 async fn what_could_not_be_counted_is_named() {
-    let api = fleet();
-    api.memory.with(|tables| tables.missing = vec![ShardId(3)]);
+    let api = fleet().await;
+    api.node.lose_shard(3);
     for path in ["count?q=*", "counts?by=site"] {
         let answer = api.get(&format!("/api/v1/devices/{path}")).await.json();
         assert_eq!(answer["missing_shards"], json!([3]), "{path}");
@@ -61,7 +60,7 @@ async fn what_could_not_be_counted_is_named() {
 
 #[tokio::test]
 async fn a_device_may_be_called_count() {
-    let api = fleet();
+    let api = fleet().await;
     for name in ["count", "counts"] {
         let path = format!("/api/v1/devices/{name}");
         api.get(&path).await.is_problem(404, "not-found");

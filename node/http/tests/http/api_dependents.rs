@@ -6,8 +6,8 @@ use crate::support::{Api, JSON};
 
 #[tokio::test]
 async fn a_refused_deletion_lists_the_dependents_and_force_overrides_it() {
-    let api = Api::new();
-    api.memory.add_device("cam", r#"{"site":"hq"}"#);
+    let api = Api::new().await;
+    api.node.add_device("cam", r#"{"site":"hq"}"#).await;
     for (path, spec) in [
         ("sites/hq", json!({})),
         ("groups/inside", json!({"query": "site:hq"})),
@@ -49,10 +49,11 @@ async fn a_refused_deletion_lists_the_dependents_and_force_overrides_it() {
 
 #[tokio::test]
 async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
-    let api = Api::new();
-    api.memory
-        .add_device("cam", r#"{"groups":["hall","room","plain"]}"#);
-    api.memory.add_device("lamp", r#"{"groups":["EMPTY"]}"#);
+    let api = Api::new().await;
+    api.node
+        .add_device("cam", r#"{"groups":["hall","room","plain"]}"#)
+        .await;
+    api.node.add_device("lamp", r#"{"groups":["EMPTY"]}"#).await;
     for (group, spec) in [
         ("hall", json!({"policies": ["device"]})),
         ("room", json!({"parent": "hall"})),

@@ -1,24 +1,26 @@
 use serde_json::json;
-use umbel_core::device::Presence;
 
 use crate::support::{Api, JSON, MERGE};
 
-fn fleet() -> Api {
-    let api = Api::new();
-    api.memory.add_device(
-        "a",
-        r#"{"type":"camera","region":"eu-1","tags":{"model":"x2"}}"#,
-    );
-    api.memory
-        .add_device("b", r#"{"type":"camera","site":"hall 7"}"#);
-    api.memory.add_device(
-        "c",
-        r#"{"type":"controller","region":"eu-1","tags":{"model":"x2","n":"1"}}"#,
-    );
-    api.memory.with(|tables| {
-        tables.record("b").presence = Presence::Online;
-        tables.record("c").presence = Presence::Stale;
-    });
+async fn fleet() -> Api {
+    let api = Api::new().await;
+    api.node
+        .add_device(
+            "a",
+            r#"{"type":"camera","region":"eu-1","tags":{"model":"x2"}}"#,
+        )
+        .await;
+    api.node
+        .add_device("b", r#"{"type":"camera","site":"hall 7"}"#)
+        .await;
+    api.node
+        .add_device(
+            "c",
+            r#"{"type":"controller","region":"eu-1","tags":{"model":"x2","n":"1"}}"#,
+        )
+        .await;
+    api.node.connect("b").await;
+    api.node.connect("c").await.lose_connection().await;
     api
 }
 
@@ -35,11 +37,11 @@ async fn ids(api: &Api, query: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn devices_are_filtered_by_state_type_site_region_and_tags() {
-    let api = fleet();
+    let api = fleet().await;
     for (query, expected) in [
         ("", vec!["a", "b", "c"]),
         ("?state=online", vec!["b"]),
-        ("?state=online&state=stale", vec!["b", "c"]),
+        ("?state=online&state=stale&state=offline", vec!["b", "c"]),
         ("?type=camera", vec!["a", "b"]),
         ("?site=hall+7", vec!["b"]),
         ("?site=hall%207", vec!["b"]),
@@ -56,7 +58,7 @@ async fn devices_are_filtered_by_state_type_site_region_and_tags() {
 
 #[tokio::test]
 async fn pages_follow_each_other_by_cursor_and_link() {
-    let api = fleet();
+    let api = fleet().await;
     let first = api.get("/api/v1/devices?type=camera&limit=1").await;
     assert_eq!(first.json()["items"][0]["id"], "a");
     let cursor = first.json()["next"]
@@ -69,7 +71,7 @@ async fn pages_follow_each_other_by_cursor_and_link() {
         format!("</api/v1/devices?type=camera&limit=1&cursor={cursor}>; rel=\"next\"")
     );
     // What happens between two pages does not shift them.
-    api.memory.add_device("aa", r#"{"type":"camera"}"#);
+    api.node.add_device("aa", r#"{"type":"camera"}"#).await;
     let uri = link
         .split(['<', '>'])
         .nth(1)
@@ -84,7 +86,7 @@ async fn pages_follow_each_other_by_cursor_and_link() {
 
 #[tokio::test]
 async fn a_query_that_makes_no_sense_is_refused_with_its_place() {
-    let api = fleet();
+    let api = fleet().await;
     for (query, pointer) in [
         ("limit=0", "query:limit"),
         ("limit=1001", "query:limit"),
@@ -118,7 +120,7 @@ async fn a_query_that_makes_no_sense_is_refused_with_its_place() {
 
 #[tokio::test]
 async fn a_mistake_in_a_query_is_named_by_its_column() {
-    let api = fleet();
+    let api = fleet().await;
     for (query, detail) in [
         (
             "state:offline%20AND%20sit:hq",
@@ -138,7 +140,7 @@ async fn a_mistake_in_a_query_is_named_by_its_column() {
 
 #[tokio::test]
 async fn a_device_is_shown_with_its_revision_as_entity_tag() {
-    let api = fleet();
+    let api = fleet().await;
     let answer = api.get("/api/v1/devices/a").await;
     assert_eq!(answer.status, 200);
     assert_eq!(answer.header("etag"), "\"1\"");
@@ -155,7 +157,7 @@ async fn a_device_is_shown_with_its_revision_as_entity_tag() {
 
 #[tokio::test]
 async fn an_unknown_device_is_404_and_a_name_that_cannot_be_is_400() {
-    let api = fleet();
+    let api = fleet().await;
     api.get("/api/v1/devices/nobody")
         .await
         .is_problem(404, "not-found");
@@ -167,7 +169,7 @@ async fn an_unknown_device_is_404_and_a_name_that_cannot_be_is_400() {
 
 #[tokio::test]
 async fn a_device_is_created_once_with_if_none_match() {
-    let api = Api::new();
+    let api = Api::new().await;
     let once = [JSON, ("if-none-match", "*")];
     let body = r#"{"type":"camera","tags":{"a":"1"}}"#;
     let created = api.send("PUT", "/api/v1/devices/new", &once, body).await;
@@ -181,7 +183,7 @@ async fn a_device_is_created_once_with_if_none_match() {
 
 #[tokio::test]
 async fn put_replaces_what_is_said_of_a_device() {
-    let api = fleet();
+    let api = fleet().await;
     let body = r#"{"site":"roof","tags":{"new":"1"}}"#;
     let answer = api
         .send(
@@ -202,9 +204,11 @@ async fn put_replaces_what_is_said_of_a_device() {
 
 #[tokio::test]
 async fn put_lists_a_device_that_came_by_itself() {
-    let api = fleet();
-    api.memory.with(|tables| tables.record("a").listed = false);
-    let headers = [JSON, ("if-match", "\"1\"")];
+    let api = Api::new().await;
+    api.node.connect("a").await;
+    let before = api.get("/api/v1/devices/a").await;
+    assert_eq!(before.json()["listed"], false);
+    let headers = [JSON, ("if-match", before.header("etag"))];
     let answer = api
         .send("PUT", "/api/v1/devices/a", &headers, r#"{"site":"roof"}"#)
         .await;
@@ -221,17 +225,17 @@ async fn put_lists_a_device_that_came_by_itself() {
 
 #[tokio::test]
 async fn put_with_if_match_creates_nothing() {
-    let api = Api::new();
+    let api = Api::new().await;
     let answer = api
         .send("PUT", "/api/v1/devices/x", &[JSON, ("if-match", "*")], "{}")
         .await;
     answer.is_problem(412, "precondition-failed");
-    assert!(api.memory.with(|tables| tables.devices.is_empty()));
+    assert!(ids(&api, "").await.is_empty());
 }
 
 #[tokio::test]
 async fn patch_merges_and_null_removes() {
-    let api = fleet();
+    let api = fleet().await;
     let body = r#"{"type":null,"tags":{"model":null,"k":"v"},"attributes":{"serial":"7"}}"#;
     let answer = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
     assert_eq!(answer.status, 200, "{answer:?}");
@@ -245,7 +249,7 @@ async fn patch_merges_and_null_removes() {
 
 #[tokio::test]
 async fn a_patch_at_an_old_revision_is_412_and_changes_nothing() {
-    let api = fleet();
+    let api = fleet().await;
     let stale = [MERGE, ("if-match", "\"9\"")];
     let answer = api
         .send("PATCH", "/api/v1/devices/a", &stale, r#"{"type":"x"}"#)
@@ -263,35 +267,29 @@ async fn a_patch_at_an_old_revision_is_412_and_changes_nothing() {
     assert_eq!(body["errors"][0]["pointer"], "header:if-match");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conditional_patch_that_is_overtaken_is_412() {
-    let api = fleet();
-    api.memory.with(|tables| {
-        tables.faster = Some(|tables| tables.record("a").revision = 5);
-    });
+    let api = fleet().await;
+    let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
     let headers = [MERGE, ("if-match", "\"1\"")];
-    let answer = api
-        .send("PATCH", "/api/v1/devices/a", &headers, r#"{"type":"x"}"#)
-        .await;
+    let request = api.send("PATCH", "/api/v1/devices/a", &headers, r#"{"type":"x"}"#);
+    let answer = api.node.race(rival, request).await;
     answer.is_problem(412, "precondition-failed");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_unconditional_put_that_is_overtaken_begins_anew() {
-    let api = fleet();
-    api.memory.with(|tables| {
-        tables.faster = Some(|tables| tables.record("a").revision = 5);
-    });
-    let answer = api
-        .send("PUT", "/api/v1/devices/a", &[JSON], r#"{"type":"x"}"#)
-        .await;
+    let api = fleet().await;
+    let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
+    let request = api.send("PUT", "/api/v1/devices/a", &[JSON], r#"{"type":"x"}"#);
+    let answer = api.node.race(rival, request).await;
     assert_eq!(answer.status, 200);
-    assert_eq!(answer.header("etag"), "\"6\"");
+    assert_eq!(answer.header("etag"), "\"3\"");
 }
 
 #[tokio::test]
 async fn a_patch_of_nobody_is_404() {
-    let api = fleet();
+    let api = fleet().await;
     let answer = api
         .send("PATCH", "/api/v1/devices/nobody", &[MERGE], "{}")
         .await;
@@ -300,7 +298,7 @@ async fn a_patch_of_nobody_is_404() {
 
 #[tokio::test]
 async fn bodies_that_are_not_what_they_should_be_are_refused() {
-    let api = fleet();
+    let api = fleet().await;
     for (method, headers, body, status, slug) in [
         (
             "PUT",
@@ -356,7 +354,7 @@ async fn bodies_that_are_not_what_they_should_be_are_refused() {
 
 #[tokio::test]
 async fn a_device_is_deleted_at_the_revision_asked_for() {
-    let api = fleet();
+    let api = fleet().await;
     let answer = api
         .send("DELETE", "/api/v1/devices/a", &[("if-match", "\"2\"")], "")
         .await;
@@ -371,7 +369,7 @@ async fn a_device_is_deleted_at_the_revision_asked_for() {
 
 #[tokio::test]
 async fn a_device_whose_attributes_are_known_is_304() {
-    let api = fleet();
+    let api = fleet().await;
     let uri = "/api/v1/devices/a";
     let tag = api.get(uri).await.header("etag").to_owned();
     let known = api.send("GET", uri, &[("if-none-match", &tag)], "").await;
@@ -385,7 +383,7 @@ async fn a_device_whose_attributes_are_known_is_304() {
 
 #[tokio::test]
 async fn a_parameter_that_an_operation_does_not_have_is_named() {
-    let api = fleet();
+    let api = fleet().await;
     for (method, uri) in [
         ("GET", "/api/v1/devices/a?verbose=true"),
         ("DELETE", "/api/v1/devices/a?shadow=true"),
@@ -403,7 +401,7 @@ async fn a_parameter_that_an_operation_does_not_have_is_named() {
 
 #[tokio::test]
 async fn a_value_that_the_registry_refuses_is_named() {
-    let api = fleet();
+    let api = fleet().await;
     for (body, pointer) in [
         (r#"{"site":5}"#, "#/site"),
         (r#"{"typo":"x"}"#, "#/typo"),
@@ -424,7 +422,7 @@ async fn a_value_that_the_registry_refuses_is_named() {
 
 #[tokio::test]
 async fn the_shadows_of_a_device_stay_unless_they_are_to_go_too() {
-    let api = fleet();
+    let api = fleet().await;
     let shadows =
         ["$classic", "config", "wifi"].map(|name| format!("/api/v1/devices/a/shadows/{name}"));
     for uri in &shadows {
@@ -449,7 +447,7 @@ async fn the_shadows_of_a_device_stay_unless_they_are_to_go_too() {
 
 #[tokio::test]
 async fn a_device_may_be_called_like_the_route_that_registers_devices() {
-    let api = Api::new();
+    let api = Api::new().await;
     let path = "/api/v1/devices/register";
     let made = api.send("PUT", path, &[JSON], r#"{"type":"desk"}"#).await;
     assert_eq!(made.status, 201, "{made:?}");

@@ -3,10 +3,10 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use futures_util::StreamExt;
 use tokio::time::timeout;
-use umbel_http::{Change, Limits};
+use umbel_http::Limits;
 
 use crate::{
-    memory::RING,
+    node::{FEED_CAPACITY, NOW},
     support::{Api, raw},
 };
 
@@ -52,6 +52,11 @@ impl Reader {
     }
 }
 
+/// The ID of the event with this index. IDs start at the boot time in microseconds.
+fn id(index: u64) -> String {
+    (NOW.millis() * 1000 + index).to_string()
+}
+
 fn id_of(frame: &str) -> &str {
     frame
         .lines()
@@ -61,77 +66,75 @@ fn id_of(frame: &str) -> &str {
 
 #[tokio::test]
 async fn changes_arrive_as_named_events_with_ids() {
-    let api = Api::new();
+    let api = Api::new().await;
     let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
-    api.memory.tell_presence("a");
-    let shadow = Change::Shadow {
-        shadow: "$classic".to_owned(),
-        version: 3,
-        deleted: false,
-    };
-    api.memory.tell("b", shadow);
+    api.node.connect("a").await;
+    api.node.update_shadow("b").await;
     let presence = reader.frame().await;
     assert!(presence.contains("event: presence"), "{presence}");
-    assert_eq!(id_of(&presence), "100");
-    assert!(presence.contains(
-        r#"data: {"sequence":100,"at":"2026-11-20T17:14:33.042Z","client":"a","kind":"presence","state":"online""#
-    ), "{presence}");
+    assert_eq!(id_of(&presence), id(0));
+    let data = format!(
+        r#"data: {{"sequence":{},"at":"2026-11-20T17:14:33.042Z","client":"a","kind":"presence","state":"online""#,
+        id(0)
+    );
+    assert!(presence.contains(&data), "{presence}");
     let shadow = reader.frame().await;
     assert!(
-        shadow.contains("event: shadow") && shadow.contains(r#""version":3"#),
+        shadow.contains("event: shadow") && shadow.contains(r#""version":1"#),
         "{shadow}"
     );
 }
 
 #[tokio::test]
 async fn a_reader_resumes_after_the_last_event_it_saw() {
-    let api = Api::new();
+    let api = Api::new().await;
     for client in ["a", "b", "c"] {
-        api.memory.tell_presence(client);
+        api.node.update_shadow(client).await;
     }
-    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", "100")]).await;
-    assert_eq!(id_of(&reader.frame().await), "101");
-    assert_eq!(id_of(&reader.frame().await), "102");
+    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
+    assert_eq!(id_of(&reader.frame().await), id(1));
+    assert_eq!(id_of(&reader.frame().await), id(2));
 }
 
 #[tokio::test]
 async fn a_reader_that_was_away_too_long_is_told_so_and_goes_on() {
-    let api = Api::new();
-    for _ in 0..RING + 5 {
-        api.memory.tell_presence("a");
+    let api = Api::new().await;
+    for _ in 0..FEED_CAPACITY + 5 {
+        api.node.update_shadow("a").await;
     }
-    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", "100")]).await;
+    let mut reader = Reader::open(&api, "/api/v1/events", &[("last-event-id", &id(0))]).await;
     let lagged = reader.frame().await;
     assert!(
-        lagged.contains("event: lagged") && lagged.contains(r#"data: {"next":105}"#),
+        lagged.contains("event: lagged")
+            && lagged.contains(&format!(r#"data: {{"next":{}}}"#, id(5))),
         "{lagged}"
     );
     // Coming back from here leads to the next event, not to another lag.
-    assert_eq!(id_of(&lagged), "104");
-    assert_eq!(id_of(&reader.frame().await), "105");
+    assert_eq!(id_of(&lagged), id(4));
+    assert_eq!(id_of(&reader.frame().await), id(5));
     let mut foreign = Reader::open(&api, "/api/v1/events", &[("last-event-id", "x7")]).await;
     assert!(foreign.frame().await.contains("event: lagged"));
 }
 
 #[tokio::test]
 async fn a_slow_reader_loses_events_and_holds_nobody_up() {
-    let api = Api::new();
+    let api = Api::new().await;
     let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
-    for _ in 0..RING * 4 {
-        api.memory.tell_presence("a");
+    for _ in 0..FEED_CAPACITY * 4 {
+        api.node.update_shadow("a").await;
     }
     assert!(reader.frame().await.contains("event: lagged"));
-    assert!(reader.frame().await.contains("event: presence"));
+    assert!(reader.frame().await.contains("event: shadow"));
 }
 
 #[tokio::test]
 async fn a_reader_chooses_kind_and_client() {
-    let api = Api::new();
+    let api = Api::new().await;
     let mut reader = Reader::open(&api, "/api/v1/events?kind=presence&client=b", &[]).await;
-    api.memory.tell_presence("a");
-    api.memory.tell("b", Change::Deleted);
-    api.memory.tell_presence("b");
-    assert_eq!(id_of(&reader.frame().await), "102");
+    api.node.connect("a").await;
+    api.node.update_shadow("b").await;
+    api.node.connect("b").await;
+    assert_eq!(id_of(&reader.frame().await), id(2));
     api.get("/api/v1/events?kind=weather")
         .await
         .is_problem(400, "invalid-request");
@@ -143,7 +146,7 @@ async fn a_silent_stream_shows_that_it_lives() {
         heartbeat: Duration::from_millis(10),
         ..Limits::default()
     };
-    let api = Api::with(&limits);
+    let api = Api::with(&limits).await;
     let mut reader = Reader::open(&api, "/api/v1/events", &[]).await;
     assert_eq!(reader.frame().await, ": heartbeat");
 }
@@ -158,7 +161,7 @@ async fn streams_are_bounded_and_give_their_place_back() {
         },
         ..Limits::default()
     };
-    let api = Api::with(&limits);
+    let api = Api::with(&limits).await;
     let reader = Reader::open(&api, "/api/v1/events", &[]).await;
     let refused = api.get("/api/v1/events").await;
     refused.is_problem(503, "overloaded");
@@ -169,7 +172,7 @@ async fn streams_are_bounded_and_give_their_place_back() {
 
 #[tokio::test]
 async fn streams_end_when_the_server_stops() {
-    let api = Api::new();
+    let api = Api::new().await;
     let reader = Reader::open(&api, "/api/v1/events", &[]).await;
     api.stop.send_replace(true);
     reader.ends().await;

@@ -21,10 +21,11 @@ async fn found(api: &Api, query: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn devices_are_found_by_the_groups_that_they_name_or_match() {
-    let api = Api::new();
-    api.memory
-        .add_device("cam", r#"{"type":"camera","groups":["hall"]}"#);
-    api.memory.add_device("lamp", r#"{"type":"lamp"}"#);
+    let api = Api::new().await;
+    api.node
+        .add_device("cam", r#"{"type":"camera","groups":["hall"]}"#)
+        .await;
+    api.node.add_device("lamp", r#"{"type":"lamp"}"#).await;
     define(&api, "groups/cameras", json!({"query": "type:camera"})).await;
     assert_eq!(found(&api, "group:hall").await, ["cam"]);
     assert_eq!(found(&api, "group:cameras").await, ["cam"]);
@@ -38,7 +39,7 @@ async fn devices_are_found_by_the_groups_that_they_name_or_match() {
 
 #[tokio::test]
 async fn groups_of_a_device_are_shown_and_replaced_as_a_whole() {
-    let api = Api::new();
+    let api = Api::new().await;
     let path = "/api/v1/devices/a";
     let body = r#"{"groups":["b","a"],"tags":{"k":"v"}}"#;
     let made = api.send("PUT", path, &[JSON], body).await.json();
@@ -62,16 +63,17 @@ async fn groups_of_a_device_are_shown_and_replaced_as_a_whole() {
 
 #[tokio::test]
 async fn nobody_is_put_where_the_catalog_takes_no_devices() {
-    let api = Api::new();
+    let api = Api::new().await;
     define(&api, "groups/cameras", json!({"query": "type:camera"})).await;
     define(&api, "types/old", json!({"deprecated": true})).await;
-    api.memory.add_device("had-it", r#"{"type":"old"}"#);
+    api.node.add_device("had-it", r#"{"type":"old"}"#).await;
     for (body, pointer) in [
         (r#"{"groups":["cameras"]}"#, "#/groups"),
         (r#"{"type":"old"}"#, "#/type"),
     ] {
-        api.memory
-            .add_device(pointer.trim_start_matches("#/"), "{}");
+        api.node
+            .add_device(pointer.trim_start_matches("#/"), "{}")
+            .await;
         let path = format!("/api/v1/devices/{}", pointer.trim_start_matches("#/"));
         for (method, kind) in [("PUT", JSON), ("PATCH", MERGE)] {
             let answer = api.send(method, &path, &[kind], body).await;

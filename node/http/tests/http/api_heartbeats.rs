@@ -7,8 +7,8 @@ const LAMP: &str = "/api/v1/devices/lamp/heartbeat";
 
 #[tokio::test]
 async fn a_heartbeat_is_acknowledged_and_its_words_are_shown() {
-    let api = Api::new();
-    api.memory.add_device("lamp", "{}");
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
     let before = api.get("/api/v1/devices/lamp").await.json();
     assert_eq!(before["state"], "never");
     assert!(before.get("heartbeat").is_none());
@@ -33,13 +33,17 @@ async fn a_heartbeat_is_acknowledged_and_its_words_are_shown() {
     assert!(list["items"][0].get("heartbeat").is_none());
 
     assert_eq!(api.send("POST", LAMP, &[JSON], "{}").await.status, 200);
-    let log = api.memory.with(|tables| tables.log.len());
-    assert_eq!(log, 0, "an entry for each would be a commit for each");
+    let log = api.get("/api/v1/audit").await.json();
+    assert_eq!(
+        log["items"],
+        json!([]),
+        "an entry for each would be a commit for each"
+    );
 }
 
 #[tokio::test]
 async fn on_this_machine_anybody_is_any_device() {
-    let api = Api::new();
+    let api = Api::new().await;
     assert_eq!(api.send("POST", LAMP, &[JSON], "{}").await.status, 200);
     let device = api.get("/api/v1/devices/lamp").await.json();
     assert_eq!(
@@ -50,8 +54,8 @@ async fn on_this_machine_anybody_is_any_device() {
 
 #[tokio::test]
 async fn a_heartbeat_with_too_many_values_counts_and_reports_the_loss() {
-    let api = Api::new();
-    api.memory.add_device("lamp", "{}");
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
     let metrics: serde_json::Map<_, _> = (0..65).map(|n| (format!("m{n:02}"), n.into())).collect();
     let words = json!({ "metrics": metrics }).to_string();
     let answer = api.send("POST", LAMP, &[JSON], &words).await.json();
@@ -65,8 +69,8 @@ async fn a_heartbeat_with_too_many_values_counts_and_reports_the_loss() {
 
 #[tokio::test]
 async fn a_body_that_is_no_json_object_is_no_heartbeat() {
-    let api = Api::new();
-    api.memory.add_device("lamp", "{}");
+    let api = Api::new().await;
+    api.node.add_device("lamp", "{}").await;
     for (kind, body, status) in [(JSON, "[]", 400), (("accept", "*/*"), "{}", 415)] {
         let refused = api.send("POST", LAMP, &[kind], body).await;
         assert_eq!(refused.status, status);
@@ -75,11 +79,11 @@ async fn a_body_that_is_no_json_object_is_no_heartbeat() {
     assert_eq!(device["state"], "never");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_an_owner_a_device_is_told_when_to_try_again() {
-    let api = Api::new();
+    let api = Api::new().await;
     for why in [Refused::Unavailable, Refused::NotOwner, Refused::Overloaded] {
-        api.memory.with(|tables| tables.refused = Some(why));
+        api.node.fail_owners(why);
         let refused = api.send("POST", LAMP, &[JSON], "{}").await;
         assert_eq!(refused.status, 503);
         assert_eq!(refused.header("retry-after"), "1");

@@ -1,8 +1,4 @@
 use serde_json::json;
-use umbel_core::{
-    ids::DeviceId,
-    shadow::{Origin, Request, Verb},
-};
 
 use crate::support::{Api, JSON, MERGE};
 
@@ -11,7 +7,7 @@ const NAMED: &str = "/api/v1/devices/d/shadows/config";
 
 #[tokio::test]
 async fn a_patch_creates_merges_and_counts() {
-    let api = Api::new();
+    let api = Api::new().await;
     let body = r#"{"desired":{"a":1,"b":{"c":2}}}"#;
     let first = api.send("PATCH", CLASSIC, &[MERGE], body).await;
     assert_eq!(first.status, 200, "{first:?}");
@@ -37,7 +33,7 @@ async fn a_patch_creates_merges_and_counts() {
 
 #[tokio::test]
 async fn the_classic_shadow_and_a_named_one_are_two() {
-    let api = Api::new();
+    let api = Api::new().await;
     api.send("PATCH", CLASSIC, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
     api.get(NAMED).await.is_problem(404, "not-found");
@@ -47,7 +43,7 @@ async fn the_classic_shadow_and_a_named_one_are_two() {
 
 #[tokio::test]
 async fn a_number_keeps_every_digit() {
-    let api = Api::new();
+    let api = Api::new().await;
     let section = r#"{"cost":1E400,"iccid":89010303310033979663}"#;
     let body = format!(r#"{{"reported":{section}}}"#);
     for method in ["PATCH", "PUT"] {
@@ -61,7 +57,7 @@ async fn a_number_keeps_every_digit() {
 
 #[tokio::test]
 async fn what_no_shadow_can_hold_is_named() {
-    let api = Api::new();
+    let api = Api::new().await;
     for (body, pointer) in [
         (r#"{"desired":5}"#, "#/desired"),
         (r#"{"desired":{},"wanted":{}}"#, "#/wanted"),
@@ -75,7 +71,7 @@ async fn what_no_shadow_can_hold_is_named() {
 
 #[tokio::test]
 async fn an_unchanged_shadow_is_304() {
-    let api = Api::new();
+    let api = Api::new().await;
     api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
     let known = api
@@ -91,7 +87,7 @@ async fn an_unchanged_shadow_is_304() {
 
 #[tokio::test]
 async fn a_patch_at_another_version_is_412() {
-    let api = Api::new();
+    let api = Api::new().await;
     let nothing = [MERGE, ("if-match", "\"1\"")];
     let body = r#"{"desired":{"a":1}}"#;
     api.send("PATCH", NAMED, &nothing, body)
@@ -111,7 +107,7 @@ async fn a_patch_at_another_version_is_412() {
 
 #[tokio::test]
 async fn put_replaces_both_sections() {
-    let api = Api::new();
+    let api = Api::new().await;
     let body = r#"{"desired":{"a":1,"b":{"c":2,"d":3}},"reported":{"x":1}}"#;
     let created = api.send("PUT", NAMED, &[JSON], body).await;
     assert_eq!(created.status, 201, "{created:?}");
@@ -127,7 +123,7 @@ async fn put_replaces_both_sections() {
 
 #[tokio::test]
 async fn put_creates_once_with_if_none_match_also_after_a_deletion() {
-    let api = Api::new();
+    let api = Api::new().await;
     let once = [JSON, ("if-none-match", "*")];
     assert_eq!(api.send("PUT", NAMED, &once, "{}").await.status, 201);
     api.send("PUT", NAMED, &once, "{}")
@@ -144,7 +140,7 @@ async fn put_creates_once_with_if_none_match_also_after_a_deletion() {
 
 #[tokio::test]
 async fn a_shadow_is_deleted_at_the_version_asked_for() {
-    let api = Api::new();
+    let api = Api::new().await;
     api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
     let stale = api
@@ -163,35 +159,21 @@ async fn a_shadow_is_deleted_at_the_version_asked_for() {
         .is_problem(404, "not-found");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shadow_that_changed_meanwhile_is_not_deleted() {
-    let api = Api::new();
+    let api = Api::new().await;
     let body = r#"{"desired":{"a":1}}"#;
     api.send("PATCH", NAMED, &[MERGE], body).await;
-    api.memory.with(|tables| {
-        tables.faster = Some(|tables| {
-            let keys: Vec<_> = tables.shadows.keys().cloned().collect();
-            for (device, shadow) in keys {
-                let update = Request {
-                    shadow,
-                    verb: Verb::Update,
-                    payload: r#"{"state":{"desired":{"a":2}}}"#.into(),
-                    origin: Origin::Http,
-                };
-                tables.ask(&DeviceId::parse(&device).expect("an id"), &update);
-            }
-        });
-    });
-    let answer = api
-        .send("DELETE", NAMED, &[("if-match", "\"1\"")], "")
-        .await;
+    let rival = api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":2}}"#);
+    let request = api.send("DELETE", NAMED, &[("if-match", "\"1\"")], "");
+    let answer = api.node.race(rival, request).await;
     answer.is_problem(412, "precondition-failed");
     assert_eq!(api.get(NAMED).await.json()["desired"]["a"], 2);
 }
 
 #[tokio::test]
 async fn what_is_not_a_shadow_is_refused_in_the_services_words() {
-    let api = Api::new();
+    let api = Api::new().await;
     for (body, words) in [
         (r#"{"other":{}}"#, "State contains an invalid node: 'other'"),
         (r#"{"desired":1}"#, "Desired node must be an object"),
@@ -215,7 +197,7 @@ async fn what_is_not_a_shadow_is_refused_in_the_services_words() {
 
 #[tokio::test]
 async fn a_body_cannot_smuggle_in_what_is_not_state() {
-    let api = Api::new();
+    let api = Api::new().await;
     let body = r#"{"desired":{"a":1},"version":9}"#;
     let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
     answer.is_problem(400, "invalid-request");
@@ -223,7 +205,7 @@ async fn a_body_cannot_smuggle_in_what_is_not_state() {
 
 #[tokio::test]
 async fn shadows_are_listed_with_the_classic_one_first() {
-    let api = Api::new();
+    let api = Api::new().await;
     for name in ["b", "$classic", "a", "c"] {
         let uri = format!("/api/v1/devices/d/shadows/{name}");
         api.send("PATCH", &uri, &[MERGE], r#"{"desired":{"a":1}}"#)

@@ -8,7 +8,7 @@ use crate::support::{Api, JSON, call};
 
 #[tokio::test]
 async fn a_request_id_is_echoed_or_made() {
-    let api = Api::new();
+    let api = Api::new().await;
     let given = api
         .send("GET", "/livez", &[("x-request-id", "req-7")], "")
         .await;
@@ -25,7 +25,7 @@ async fn a_request_id_is_echoed_or_made() {
 
 #[tokio::test]
 async fn an_unknown_path_and_an_unknown_method_are_problems_too() {
-    let api = Api::new();
+    let api = Api::new().await;
     api.get("/api/v1/nothing")
         .await
         .is_problem(404, "not-found");
@@ -37,7 +37,7 @@ async fn an_unknown_path_and_an_unknown_method_are_problems_too() {
 
 #[tokio::test]
 async fn a_problem_has_a_page_that_explains_it() {
-    let api = Api::new();
+    let api = Api::new().await;
     let problem = api.get("/nothing").await.json();
     let page = api.get(problem["type"].as_str().expect("a type")).await;
     assert_eq!(page.status, 200);
@@ -53,7 +53,7 @@ async fn a_body_that_is_too_large_is_413_announced_or_not() {
         body_bytes_max: 64,
         ..Limits::default()
     };
-    let api = Api::with(&limits);
+    let api = Api::with(&limits).await;
     let uri = "/api/v1/devices/a";
     let announced = [JSON, ("content-length", "65")];
     let answer = call(&api.router, "PUT", uri, &announced, "").await;
@@ -69,7 +69,7 @@ async fn a_body_that_does_not_come_is_408() {
         body_timeout: Duration::from_millis(10),
         ..Limits::default()
     };
-    let api = Api::with(&limits);
+    let api = Api::with(&limits).await;
     let endless = stream::pending::<Result<&str, std::io::Error>>();
     let answer = call(
         &api.router,
@@ -84,7 +84,7 @@ async fn a_body_that_does_not_come_is_408() {
 
 #[tokio::test]
 async fn a_body_that_breaks_off_is_400() {
-    let api = Api::new();
+    let api = Api::new().await;
     let broken = stream::iter([Ok("{"), Err(std::io::Error::other("gone"))]);
     let answer = call(
         &api.router,
@@ -99,7 +99,7 @@ async fn a_body_that_breaks_off_is_400() {
 
 #[tokio::test]
 async fn headers_that_are_too_large_are_431() {
-    let api = Api::new();
+    let api = Api::new().await;
     let long = "x".repeat(17 * 1024);
     let answer = api.send("GET", "/livez", &[("x-long", &long)], "").await;
     answer.is_problem(431, "headers-too-large");
@@ -111,9 +111,9 @@ async fn an_answer_that_does_not_come_is_504_and_tells_to_wait() {
         answer_timeout: Duration::from_millis(10),
         ..Limits::default()
     };
-    let api = Api::with(&limits);
-    api.memory.is_stuck.store(true, Ordering::Relaxed);
-    let answer = api.get("/api/v1/devices").await;
+    let api = Api::with(&limits).await;
+    api.node.ledger.hold();
+    let answer = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}").await;
     answer.is_problem(504, "outcome-unknown");
     assert_eq!(answer.header("retry-after"), "1");
 }
@@ -124,36 +124,38 @@ async fn requests_beyond_the_bound_are_503_but_the_process_shows_that_it_lives()
         requests_max: 1,
         ..Limits::default()
     };
-    let api = Api::with(&limits);
-    api.memory.is_stuck.store(true, Ordering::Relaxed);
-    let stuck = api.get("/api/v1/devices");
+    let api = Api::with(&limits).await;
+    api.node.ledger.hold();
+    let stuck = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}");
     let others = async {
         let answer = api.get("/api/v1/clients").await;
         answer.is_problem(503, "overloaded");
         assert_eq!(answer.header("retry-after"), "1");
         assert_eq!(api.get("/livez").await.status, 200);
         assert_eq!(api.get("/readyz").await.status, 200);
-        api.memory.is_stuck.store(false, Ordering::Relaxed);
-        api.memory.unstick.notify_one();
+        api.node.ledger.release();
     };
     // Polled in this order, so the first has its place before the second asks.
     let (first, ()) = futures_util::future::join(stuck, others).await;
-    assert_eq!(first.status, 200);
+    assert_eq!(first.status, 201);
     assert_eq!(api.get("/api/v1/clients").await.status, 200);
 }
 
 #[tokio::test]
 async fn a_handler_that_panics_is_500_and_harms_nobody_else() {
-    let api = Api::new();
-    api.memory.panics.store(true, Ordering::Relaxed);
-    api.get("/api/v1/devices").await.is_problem(500, "internal");
-    api.memory.panics.store(false, Ordering::Relaxed);
-    assert_eq!(api.get("/api/v1/devices").await.status, 200);
+    let api = Api::new().await;
+    api.node.health.metrics_panic.store(true, Ordering::Relaxed);
+    api.get("/metrics").await.is_problem(500, "internal");
+    api.node
+        .health
+        .metrics_panic
+        .store(false, Ordering::Relaxed);
+    assert_eq!(api.get("/metrics").await.status, 200);
 }
 
 #[tokio::test]
 async fn hundreds_of_requests_at_once_are_answered() {
-    let api = Api::new();
+    let api = Api::new().await;
     let answers = stream::iter(0..300)
         .map(|_| api.get("/api/v1/devices"))
         .buffer_unordered(64)

@@ -10,11 +10,14 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 use umbel_http::{Limits, server::Origin};
 
-use crate::support::{Api, call, open, raw};
+use crate::{
+    node::FEED_CAPACITY,
+    support::{Api, call, open, raw},
+};
 
 #[tokio::test]
 async fn every_page_and_what_it_needs_is_served_under_a_strict_policy() {
-    let api = Api::new();
+    let api = Api::new().await;
     let routes = include_str!("../../../console/src/shell/routes.ts");
     let paths = routes.split("  ['/").skip(1);
     let paths: Vec<_> = paths.filter_map(|rest| rest.split('\'').next()).collect();
@@ -47,7 +50,7 @@ async fn every_page_and_what_it_needs_is_served_under_a_strict_policy() {
 
 #[tokio::test]
 async fn what_is_no_page_stays_not_found() {
-    let api = Api::new();
+    let api = Api::new().await;
     for path in ["/things/x", "/api/v1/x", "/assets/gone.js", "/assets/.."] {
         api.get(path).await.is_problem(404, "not-found");
     }
@@ -55,7 +58,7 @@ async fn what_is_no_page_stays_not_found() {
 
 #[tokio::test]
 async fn a_browser_gets_a_page_for_an_unknown_path_outside_the_api() {
-    let api = Api::new();
+    let api = Api::new().await;
     let browser = [("sec-fetch-dest", "document")];
     let page = api.send("GET", "/nowhere", &browser, "").await;
     assert_eq!(page.status, 404);
@@ -68,9 +71,9 @@ async fn a_browser_gets_a_page_for_an_unknown_path_outside_the_api() {
 
 #[tokio::test]
 async fn without_tls_the_console_does_not_cross_a_network() {
-    let api = Api::new();
+    let api = Api::new().await;
     let far = Extension(Origin(Ipv4Addr::new(192, 0, 2, 7).into()));
-    let router = open(api.memory, &Limits::default(), api.stop.subscribe()).layer(far);
+    let router = open(&api.node, &Limits::default(), api.stop.subscribe()).layer(far);
     let refused = call(&router, "GET", "/", &[], "").await;
     let refused = refused.is_problem(404, "not-found");
     assert!(refused["detail"].to_string().contains("use HTTPS"));
@@ -78,7 +81,7 @@ async fn without_tls_the_console_does_not_cross_a_network() {
 
 #[tokio::test]
 async fn a_page_of_another_origin_changes_nothing_through_a_browser_on_this_machine() {
-    let api = Api::new();
+    let api = Api::new().await;
     for (name, value, status) in [
         ("sec-fetch-site", "cross-site", 403),
         ("sec-fetch-site", "same-site", 403),
@@ -97,11 +100,14 @@ async fn a_page_of_another_origin_changes_nothing_through_a_browser_on_this_mach
 
 #[tokio::test(start_paused = true)]
 async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
-    let api = Api::new();
-    api.memory.add_device("a", r#"{"site":"hq","region":"eu"}"#);
-    api.memory
-        .add_device("b", r#"{"site":"hq","maintenance":true}"#);
-    api.memory.add_device("c", "{}");
+    let api = Api::new().await;
+    api.node
+        .add_device("a", r#"{"site":"hq","region":"eu"}"#)
+        .await;
+    api.node
+        .add_device("b", r#"{"site":"hq","maintenance":true}"#)
+        .await;
+    api.node.add_device("c", "{}").await;
     let fleet = async || api.get("/api/v1/fleet").await.json();
     let counts = |never: u64, maintenance: u64| json!({ "online": 0, "stale": 0, "offline": 0, "never": never, "maintenance": maintenance });
     let first = fleet().await;
@@ -110,7 +116,7 @@ async fn the_fleet_is_counted_once_for_all_who_look_within_two_seconds() {
     assert_eq!(*hq, json!({ "name": "hq", "devices": counts(1, 1) }));
     assert_eq!(*eu, json!({ "name": "eu", "devices": counts(1, 0) }));
 
-    api.memory.add_device("d", "{}");
+    api.node.add_device("d", "{}").await;
     assert_eq!(fleet().await, first);
     tokio::time::advance(std::time::Duration::from_secs(2)).await;
     assert_eq!(fleet().await["devices"], counts(3, 1));
@@ -139,22 +145,24 @@ impl Digests {
 
 #[tokio::test(start_paused = true)]
 async fn a_digest_says_what_changed_and_that_nothing_did() {
-    let api = Api::new();
+    let api = Api::new().await;
     let mut fleet = Digests::open(&api.router, "", &[]).await;
-    api.memory.add_device("a", "{}");
+    api.node.add_device("a", "{}").await;
     assert_eq!(fleet.next().await["changed"], json!(["presence"]));
     assert_eq!(fleet.next().await["changed"], json!([]));
 
     let mut one = Digests::open(&api.router, "?client=a", &[]).await;
-    api.memory.tell_presence("b");
-    api.memory.tell_presence("a");
+    api.node.connect("b").await;
+    api.node.connect("a").await;
     let digest = one.next().await;
     assert_eq!(digest["changed"], json!(["presence"]));
     assert_eq!(digest["events"].as_array().map(Vec::len), Some(1));
     assert_eq!(digest["events"][0]["client"], "a");
 
     // What was lost may have been anything.
-    (0..=crate::memory::RING).for_each(|_| api.memory.tell_presence("b"));
+    for _ in 0..=FEED_CAPACITY {
+        api.node.update_shadow("b").await;
+    }
     let changed = one.next().await["changed"].to_string();
     assert!(changed.contains("shadow"), "{changed}");
 

@@ -3,7 +3,7 @@ use serde_json::Value;
 use crate::support::Api;
 
 async fn document() -> Value {
-    let answer = Api::new().get("/api/openapi.json").await;
+    let answer = Api::new().await.get("/api/openapi.json").await;
     assert_eq!(answer.header("content-type"), "application/json");
     answer.json()
 }

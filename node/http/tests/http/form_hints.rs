@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 use umbel_core::catalog::{Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Verb, decide};
 
-use crate::{memory::NOW, support::Api};
+use crate::{node::NOW, support::Api};
 
 async fn schemas() -> Value {
-    Api::new().get("/api/openapi.json").await.json()["components"]["schemas"].take()
+    Api::new().await.get("/api/openapi.json").await.json()["components"]["schemas"].take()
 }
 
 fn words(list: &Value) -> BTreeSet<&str> {

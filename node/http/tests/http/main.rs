@@ -26,7 +26,7 @@ mod console;
 mod described;
 mod form_hints;
 mod guard;
-mod memory;
+mod node;
 mod real;
 mod refusals;
 mod servers;

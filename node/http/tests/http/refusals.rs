@@ -3,7 +3,7 @@
 use serde_json::json;
 use umbel_actors::Refused;
 
-use crate::support::{Api, MERGE};
+use crate::support::Api;
 
 /// Each refusal as status, kind, whether to wait, and words.
 const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
@@ -85,11 +85,11 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
 
 #[tokio::test]
 async fn refusals_of_the_fleet_are_told_in_http() {
-    let api = Api::new();
-    api.memory.add_device("a", "{}");
+    let api = Api::new().await;
+
     for (refused, status, slug, waits, detail) in REFUSED {
-        api.memory.with(|tables| tables.refused = Some(refused));
-        let answer = api.send("PATCH", "/api/v1/devices/a", &[MERGE], "{}").await;
+        api.node.fail_owners(refused);
+        let answer = api.get("/api/v1/devices").await;
         assert_eq!(
             answer.is_problem(status, slug)["detail"],
             json!(detail),

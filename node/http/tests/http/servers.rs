@@ -2,42 +2,33 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName},
-};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::watch,
     time::timeout,
 };
-use umbel_actors::Refused;
-use umbel_core::{
-    ids::{ClientId, DeviceId},
-    policy::{Context, Policy},
-};
+use umbel_core::ids::DeviceId;
 use umbel_http::{
-    Caller, Identify, Limits, aws_router,
-    port::BoxFuture,
+    Limits, aws_router,
     server::{self, Role, Server, TlsSwitch},
 };
-use umbel_pki::{Authority, Bearer};
 
 use crate::{
-    memory::{Memory, NOW},
+    node::{NOW, TestNode},
     support::open,
 };
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-async fn plain(limits: &Limits) -> (Server, watch::Sender<bool>, Arc<Memory>) {
-    let memory = Memory::new();
+async fn plain(limits: &Limits) -> (Server, watch::Sender<bool>, TestNode) {
+    let node = TestNode::new().await;
     let (stop, stopped) = watch::channel(false);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let router = open(Arc::<Memory>::clone(&memory), limits, stopped);
+    let router = open(&node, limits, stopped);
     let server = Server::start(listener, router, Role::Api, None, limits).expect("a server");
-    (server, stop, memory)
+    (server, stop, node)
 }
 
 /// Sends and reads until the server closes.
@@ -62,7 +53,7 @@ const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n
 
 #[tokio::test]
 async fn a_plain_server_answers_and_stops() {
-    let (server, _stop, _memory) = plain(&Limits::default()).await;
+    let (server, _stop, _node) = plain(&Limits::default()).await;
     let address = server.local_addr();
     let answer = exchange(address, LIVEZ).await;
     assert!(
@@ -75,7 +66,7 @@ async fn a_plain_server_answers_and_stops() {
 
 #[tokio::test]
 async fn a_stop_waits_for_idle_and_streaming_connections_to_end() {
-    let (server, stop, _memory) = plain(&Limits::default()).await;
+    let (server, stop, _node) = plain(&Limits::default()).await;
     let address = server.local_addr();
     let mut idle = TcpStream::connect(address).await.expect("connected");
     idle.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
@@ -101,7 +92,7 @@ async fn a_connection_too_many_is_closed() {
         connections_max: 1,
         ..Limits::default()
     };
-    let (server, _stop, _memory) = plain(&limits).await;
+    let (server, _stop, _node) = plain(&limits).await;
     let mut first = TcpStream::connect(server.local_addr())
         .await
         .expect("connected");
@@ -130,7 +121,7 @@ async fn a_client_that_drips_its_headers_is_closed() {
         header_timeout: Duration::from_millis(100),
         ..Limits::default()
     };
-    let (server, _stop, _memory) = plain(&limits).await;
+    let (server, _stop, _node) = plain(&limits).await;
     for beginning in ["", "GET /li", "GET /livez HTTP/1.1\r\nx: "] {
         let answer = exchange(server.local_addr(), beginning).await;
         assert!(
@@ -146,7 +137,7 @@ async fn a_client_that_drips_its_body_gets_408() {
         body_timeout: Duration::from_millis(100),
         ..Limits::default()
     };
-    let (server, _stop, _memory) = plain(&limits).await;
+    let (server, _stop, _node) = plain(&limits).await;
     let head = "PUT /api/v1/devices/a HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n{";
     let answer = exchange(server.local_addr(), head).await;
     assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
@@ -183,7 +174,7 @@ async fn who_sends_far_too_much_hears_why_it_is_refused() {
 
 #[tokio::test]
 async fn headers_beyond_the_bound_are_431() {
-    let (server, _stop, _memory) = plain(&Limits::default()).await;
+    let (server, _stop, _node) = plain(&Limits::default()).await;
     let request = format!(
         "GET /livez HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n",
         "y".repeat(20_000)
@@ -198,10 +189,10 @@ async fn a_client_that_does_not_read_is_closed() {
         write_timeout: Duration::from_millis(200),
         ..Limits::default()
     };
-    let (server, _stop, memory) = plain(&limits).await;
+    let (server, _stop, node) = plain(&limits).await;
     for number in 0..200 {
         let long = format!(r#"{{"attributes":{{"a":"{}"}}}}"#, "x".repeat(700));
-        memory.add_device(&format!("device-{number}"), &long);
+        node.add_device(&format!("device-{number}"), &long).await;
     }
     let mut stream = TcpStream::connect(server.local_addr())
         .await
@@ -220,45 +211,22 @@ async fn a_client_that_does_not_read_is_closed() {
 
 #[tokio::test]
 async fn two_lengths_are_not_a_request() {
-    let (server, _stop, _memory) = plain(&Limits::default()).await;
+    let (server, _stop, _node) = plain(&Limits::default()).await;
     let request =
         "POST /livez HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nxx";
     let answer = exchange(server.local_addr(), request).await;
     assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
 }
 
-struct ByName;
-
-impl Identify for ByName {
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
-        let leaf = certificates.first().and_then(|leaf| Bearer::of(leaf).ok());
-        let client = leaf.and_then(|leaf| ClientId::parse(&leaf.common_name).ok());
-        let caller = client.map(|client| {
-            let mut context = Context::new(client.clone());
-            context.thing = client.as_device();
-            Caller {
-                device: client.as_device().expect("a device"),
-                principal: client.as_str().to_owned(),
-                policy: Policy::device_default().compile(&context),
-            }
-        });
-        Box::pin(std::future::ready(Ok(caller)))
-    }
-}
-
 struct Tls {
     server: Server,
     roots: RootCertStore,
-    authority: Authority,
-    folder: tempfile::TempDir,
+    node: TestNode,
 }
 
 async fn secured() -> Tls {
-    let folder = tempfile::tempdir().expect("a folder");
-    let authority = Authority::create(folder.path(), "test", NOW).expect("an authority");
+    let node = TestNode::new().await;
+    let (folder, authority) = (&node.folder, &node.ca);
     let issued = authority
         .issue_server(&["localhost".to_owned()], NOW)
         .expect("a certificate");
@@ -276,15 +244,14 @@ async fn secured() -> Tls {
         header_timeout: Duration::from_secs(2),
         ..Limits::default()
     };
-    let router = aws_router(Memory::new(), Arc::new(ByName), None, &limits);
+    let router = aws_router(Arc::clone(&node.services), None, &limits);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let tls = Some(TlsSwitch::new(config.expect("a configuration")));
     let server = Server::start(listener, router, Role::Aws, tls, &limits).expect("a server");
     Tls {
         server,
         roots,
-        authority,
-        folder,
+        node,
     }
 }
 
@@ -299,11 +266,10 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some(device) => {
                 let id = DeviceId::parse(device).expect("an id");
-                let issued = self
-                    .authority
-                    .issue_device(&id, NOW)
-                    .expect("a certificate");
-                let (certificate, key) = issued.write(self.folder.path(), device).expect("written");
+                let issued = self.node.ca.issue_device(&id, NOW).expect("a certificate");
+                let (certificate, key) = issued
+                    .write(self.node.folder.path(), device)
+                    .expect("written");
                 let chain = umbel_pki::load_certificates(&certificate).expect("a chain");
                 let key = umbel_pki::load_key(&key).expect("a key");
                 builder

@@ -9,47 +9,39 @@ use axum::{
 };
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use rustls::pki_types::CertificateDer;
 use serde_json::Value;
 use tokio::sync::watch;
 use tower::ServiceExt;
-use umbel_actors::Refused;
 use umbel_http::{
-    Caller, Identify, Limits,
+    Limits,
     auth::{Guard, Strangers},
-    aws_router,
-    port::{Backend, BoxFuture},
-    router,
-    server::{Origin, Peer},
+    aws_router, router,
+    server::Origin,
 };
 
-use crate::memory::Memory;
+use crate::node::TestNode;
 
 pub const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 pub const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// Our API over a backend, and what stops it.
 pub struct Api {
-    pub memory: Arc<Memory>,
+    pub node: TestNode,
     pub router: Router,
     pub stop: watch::Sender<bool>,
 }
 
 impl Api {
-    pub fn new() -> Self {
-        Self::with(&Limits::default())
+    pub async fn new() -> Self {
+        Self::with(&Limits::default()).await
     }
 
-    pub fn with(limits: &Limits) -> Self {
-        let memory = Memory::new();
+    pub async fn with(limits: &Limits) -> Self {
+        let node = TestNode::new().await;
         let (stop, stopped) = watch::channel(false);
         let here = Extension(Origin(Ipv4Addr::LOCALHOST.into()));
-        let router = open(Arc::<Memory>::clone(&memory), limits, stopped).layer(here);
-        Self {
-            memory,
-            router,
-            stop,
-        }
+        let router = open(&node, limits, stopped).layer(here);
+        Self { node, router, stop }
     }
 
     pub async fn get(&self, uri: &str) -> Answer {
@@ -68,9 +60,9 @@ impl Api {
 }
 
 /// Our API on this machine, where nobody says who they are.
-pub fn open(backend: Arc<dyn Backend>, limits: &Limits, stop: watch::Receiver<bool>) -> Router {
+pub fn open(node: &TestNode, limits: &Limits, stop: watch::Receiver<bool>) -> Router {
     let guard = Guard::plain(Arc::new(Strangers::default()));
-    router(backend, guard, limits, stop)
+    router(Arc::clone(&node.services), guard, limits, stop)
 }
 
 /// A whole answer.
@@ -141,22 +133,8 @@ pub async fn call(
     }
 }
 
-/// The data plane as this caller sees it.
-pub fn aws_as(caller: Caller, backend: Arc<dyn Backend>) -> Router {
-    struct Known(Caller);
-
-    impl Identify for Known {
-        fn identify<'a>(
-            &'a self,
-            _: &'a [CertificateDer<'static>],
-        ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
-            Box::pin(std::future::ready(Ok(Some(self.0.clone()))))
-        }
-    }
-
-    let shown = CertificateDer::from(b"of the caller".as_slice());
-    let peer = Peer {
-        certificates: Arc::from([shown]),
-    };
-    aws_router(backend, Arc::new(Known(caller)), None, &Limits::default()).layer(Extension(peer))
+/// The AWS API, as a device with a valid certificate sees it.
+pub fn aws_as(device: &str, node: &TestNode) -> Router {
+    aws_router(Arc::clone(&node.services), None, &Limits::default())
+        .layer(Extension(node.peer(device)))
 }

@@ -367,11 +367,7 @@ fn made(
 }
 
 pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
-    let (mut read, mut found) = (Some(read), None);
-    context.services.catalog.read(|catalog| {
-        found = read.take().map(|read| read(catalog));
-    });
-    found.expect("a catalog is shown whenever it is asked for")
+    context.services.catalog.read(read)
 }
 
 fn unknown(kind: Kind, name: &Name) -> Problem {
@@ -414,4 +410,30 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
         Refused::Internal(_) => return Problem::new(Trouble::Internal),
     };
     Problem::new(trouble).with_detail(detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catalog_errors_map_to_problem_types() {
+        for (refused, status, slug) in [
+            (Refused::NoQuorum, 503, "no-quorum"),
+            (Refused::StorageFull, 503, "storage-full"),
+            (Refused::Unknown, 504, "outcome-unknown"),
+            (Refused::Internal("x".to_owned()), 500, "internal"),
+            (
+                Rejected::TooOld {
+                    oldest: "0.1.0".to_owned(),
+                }
+                .into(),
+                409,
+                "conflict",
+            ),
+        ] {
+            let kind = problem(refused, &Conditions::default()).kind;
+            assert_eq!((kind.status().as_u16(), kind.slug()), (status, slug));
+        }
+    }
 }

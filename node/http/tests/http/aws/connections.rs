@@ -4,8 +4,8 @@ use super::*;
 
 #[tokio::test]
 async fn a_connection_is_shown_without_its_socket_unless_asked() {
-    let aws = Aws::open();
-    aws.memory.add_client("a");
+    let aws = Aws::open().await;
+    aws.node.connect("a").await;
     let plain = aws.get("/connections/a").await.json();
     let expected = json!({
         "clientId": "a", "connected": true, "thingName": "a", "cleanSession": false,
@@ -18,7 +18,7 @@ async fn a_connection_is_shown_without_its_socket_unless_asked() {
         .json();
     assert_eq!(
         (&socket["sourceIp"], &socket["sourcePort"]),
-        (&json!("192.0.2.1"), &json!(4711))
+        (&json!("192.0.2.7"), &json!(4711))
     );
     assert_eq!(
         (&socket["targetIp"], &socket["targetPort"]),
@@ -33,14 +33,8 @@ async fn a_connection_is_shown_without_its_socket_unless_asked() {
 
 #[tokio::test]
 async fn a_past_connection_tells_when_and_why_it_ended() {
-    let aws = Aws::open();
-    aws.memory.add_client("a");
-    aws.memory.with(|tables| {
-        let client = tables.clients.get_mut("a").expect("a");
-        client.connected = false;
-        client.disconnected_at = Some(Moment(NOW));
-        client.disconnect_reason = Some("CONNECTION_LOST".to_owned());
-    });
+    let aws = Aws::open().await;
+    aws.node.connect("a").await.lose_connection().await;
     let gone = aws.get("/connections/a").await.json();
     assert_eq!(gone["disconnectedSince"], NOW.millis());
     assert_eq!(gone["disconnectReason"], "CONNECTION_LOST");
@@ -49,30 +43,23 @@ async fn a_past_connection_tells_when_and_why_it_ended() {
 
 #[tokio::test]
 async fn a_connection_is_ended_as_asked() {
-    let aws = Aws::open();
-    aws.memory.add_client("a/ü");
+    let aws = Aws::open().await;
+    let mut wills = aws.node.subscribe("watcher", &["wills/#"]).await;
+    let client = aws.node.connect("a/ü").await;
     let uri = "/connections/a%2F%C3%BC?cleanSession=TRUE&preventWillMessage=true";
     assert_eq!(aws.delete(uri).await.status, 200);
-    let (id, how) = aws.memory.with(|tables| tables.kicked.remove(0));
-    assert_eq!(
-        (id.as_str(), how.clean_session, how.prevent_will),
-        ("a/ü", true, true)
-    );
+    client.closed().await;
+    assert!(!aws.node.has_session("a/ü"));
+    aws.node.connect("b").await.lose_connection().await;
+    assert_eq!(wills.message().await.topic, "wills/b", "the first will");
     is_error(&aws.delete(uri).await, 404, "ResourceNotFoundException");
 }
 
 #[tokio::test]
 async fn subscriptions_are_listed_in_pages() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     let filters = ["a/#", "b/+", "c"];
-    let all = filters.map(|filter| SubscriptionView {
-        filter: filter.to_owned(),
-        qos: Qos::AtLeastOnce,
-        no_local: false,
-        retain_as_published: false,
-    });
-    aws.memory
-        .with(|tables| tables.subscriptions.insert("a".to_owned(), all.to_vec()));
+    aws.node.subscribe("a", &filters).await;
     let first = aws
         .get("/connections/a/subscriptions?maxResults=2")
         .await
@@ -99,8 +86,8 @@ async fn subscriptions_are_listed_in_pages() {
 
 #[tokio::test]
 async fn a_direct_message_goes_to_one_client() {
-    let aws = Aws::open();
-    aws.memory.add_client("a");
+    let aws = Aws::open().await;
+    let mut client = aws.node.connect("a").await;
     let sent = aws
         .post(
             "/connections/a/messages?topic=x%2Fy&contentType=t",
@@ -109,8 +96,7 @@ async fn a_direct_message_goes_to_one_client() {
         )
         .await;
     assert_eq!(sent.status, 200);
-    let (id, message) = aws.memory.with(|tables| tables.direct.remove(0));
-    assert_eq!((id.as_str(), message.topic.as_str()), ("a", "x/y"));
+    assert_eq!(client.message().await.topic, "x/y");
     is_error(
         &aws.post("/connections/b/messages?topic=x", &[], "").await,
         404,
@@ -130,8 +116,8 @@ async fn a_direct_message_goes_to_one_client() {
 
 #[tokio::test]
 async fn a_confirmation_that_cannot_be_given_is_refused() {
-    let aws = Aws::open();
-    aws.memory.add_client("a");
+    let aws = Aws::open().await;
+    let mut client = aws.node.connect("a").await;
     let uri = "/connections/a/messages?topic=x&confirmation=true&timeout=2";
     let message = is_error(
         &aws.post(uri, &[], "").await,
@@ -139,5 +125,7 @@ async fn a_confirmation_that_cannot_be_given_is_refused() {
         "InvalidRequestException",
     );
     assert_eq!(message, "confirmation is not supported by this server");
-    assert!(aws.memory.with(|tables| tables.direct.is_empty()));
+    aws.post("/connections/a/messages?topic=first", &[], "")
+        .await;
+    assert_eq!(client.message().await.topic, "first");
 }

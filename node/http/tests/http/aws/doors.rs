@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn what_the_edge_refuses_is_told_in_awss_words_too() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     is_error(&aws.get("/nothing").await, 404, "ResourceNotFoundException");
     let answer = call(&aws.router, "PUT", SHADOW, &[], "").await;
     is_error(&answer, 405, "MethodNotAllowedException");
@@ -18,7 +18,7 @@ async fn what_the_edge_refuses_is_told_in_awss_words_too() {
 
 #[tokio::test]
 async fn a_device_may_use_its_own_shadows_only() {
-    let aws = Aws::with(&Policy::device_default());
+    let aws = Aws::with(&Policy::device_default()).await;
     aws.post(SHADOW, &[], r#"{"state":{"reported":{"a":1}}}"#)
         .await;
     assert_eq!(aws.get(SHADOW).await.status, 200);
@@ -28,7 +28,7 @@ async fn a_device_may_use_its_own_shadows_only() {
         403,
         "ForbiddenException",
     );
-    aws.memory.add_device("thing-2", "{}");
+    aws.node.add_device("thing-2", "{}").await;
     let known = is_error(
         &aws.get("/things/thing-2/shadow").await,
         403,
@@ -49,7 +49,7 @@ async fn a_device_may_use_its_own_shadows_only() {
 
 #[tokio::test]
 async fn an_empty_policy_denies_every_operation() {
-    let aws = Aws::with(&Policy::deny_all());
+    let aws = Aws::with(&Policy::deny_all()).await;
     for (method, uri) in [
         ("GET", SHADOW),
         ("POST", SHADOW),
@@ -70,16 +70,8 @@ async fn an_empty_policy_denies_every_operation() {
 
 #[tokio::test]
 async fn without_a_certificate_nobody_is_let_in() {
-    struct Nobody;
-    impl umbel_http::Identify for Nobody {
-        fn identify<'a>(
-            &'a self,
-            _: &'a [rustls::pki_types::CertificateDer<'static>],
-        ) -> umbel_http::port::BoxFuture<'a, Result<Option<Caller>, Refused>> {
-            Box::pin(async { Ok(None) })
-        }
-    }
-    let router = aws_router(Memory::new(), Arc::new(Nobody), None, &Limits::default());
+    let node = TestNode::new().await;
+    let router = aws_router(Arc::clone(&node.services), None, &Limits::default());
     is_error(
         &call(&router, "GET", SHADOW, &[], "").await,
         403,
@@ -89,7 +81,7 @@ async fn without_a_certificate_nobody_is_let_in() {
 
 #[tokio::test]
 async fn nobody_speaks_for_the_server() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     for topic in [
         "$aws%2Fevents%2Fx",
         "$SYS%2Fx",
@@ -98,7 +90,7 @@ async fn nobody_speaks_for_the_server() {
         let answer = aws.post(&format!("/topics/{topic}"), &[], "").await;
         is_error(&answer, 403, "ForbiddenException");
     }
-    aws.memory.add_client("a");
+    aws.node.connect("a").await;
     let answer = aws
         .post("/connections/a/messages?topic=$SYS%2Fx", &[], "")
         .await;

@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_publish_carries_topic_qos_retain_and_properties() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     let uri = "/topics/a%2Fb%20c%2F%C3%BC?qos=1&retain=true&contentType=t%2Fx&responseTopic=r%2Fs&messageExpiry=5";
     let headers = [
         ("x-amz-mqtt5-user-properties", "Ilt7XCJhXCI6XCJiXCJ9XSI="),
@@ -16,7 +16,14 @@ async fn a_publish_carries_topic_qos_retain_and_properties() {
     let answer = aws.post(uri, &headers, "hello").await;
     assert_eq!(answer.status, 200, "{answer:?}");
     assert_eq!(answer.json()["message"], "OK");
-    let message = aws.memory.with(|tables| tables.published.remove(0));
+    let message = aws
+        .node
+        .services
+        .broker
+        .retained_get("a/b c/ü")
+        .await
+        .expect("readable")
+        .expect("retained");
     assert_eq!(message.topic, "a/b c/ü");
     assert_eq!((message.qos, message.retain), (Qos::AtLeastOnce, true));
     assert_eq!(message.payload, "hello");
@@ -33,9 +40,10 @@ async fn a_publish_carries_topic_qos_retain_and_properties() {
 
 #[tokio::test]
 async fn a_topic_may_be_sent_without_escapes() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
+    let mut client = aws.node.subscribe("watcher", &["#"]).await;
     assert_eq!(aws.post("/topics/a/b/c", &[], "").await.status, 200);
-    let message = aws.memory.with(|tables| tables.published.remove(0));
+    let message = client.message().await;
     assert_eq!(message.topic, "a/b/c");
     assert_eq!((message.qos, message.retain), (Qos::AtMostOnce, false));
     assert_eq!(message.properties, None);
@@ -43,7 +51,8 @@ async fn a_topic_may_be_sent_without_escapes() {
 
 #[tokio::test]
 async fn a_publish_that_makes_no_sense_is_refused() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
+    let mut client = aws.node.subscribe("watcher", &["#"]).await;
     for uri in [
         "/topics/a%2F%23",
         "/topics/a%2F%2B",
@@ -82,19 +91,21 @@ async fn a_publish_that_makes_no_sense_is_refused() {
         404,
         "ResourceNotFoundException",
     );
-    assert!(aws.memory.with(|tables| tables.published.is_empty()));
+    aws.post("/topics/first", &[], "").await;
+    assert_eq!(client.message().await.topic, "first");
 }
 
 #[tokio::test]
 async fn retained_messages_are_read_and_listed() {
-    let aws = Aws::open();
-    aws.memory.with(|tables| {
-        for topic in ["a/b", "a/c", "b"] {
-            tables
-                .retained
-                .insert(topic.to_owned(), retained(topic, "payload"));
-        }
-    });
+    let aws = Aws::open().await;
+    for topic in ["a/b", "a/c", "b"] {
+        aws.post(
+            &format!("/topics/{topic}?qos=1&retain=true"),
+            &[],
+            "payload",
+        )
+        .await;
+    }
     let one = aws.get("/retainedMessage/a%2Fb").await.json();
     let expected = json!({
         "topic": "a/b", "payload": "cGF5bG9hZA==", "qos": 1,

@@ -11,40 +11,30 @@ use axum::Router;
 use serde_json::{Value, json};
 use umbel_actors::Refused;
 use umbel_core::{
-    ids::ClientId,
     message::{Properties, Qos},
-    policy::{Context, Policy},
+    policy::Policy,
 };
-use umbel_http::{Caller, Limits, aws_router, time::Moment};
-use umbel_mqtt::broker::SubscriptionView;
+use umbel_http::{Limits, aws_router};
 
 use crate::{
-    memory::{Memory, NOW, retained},
+    node::{NOW, TestNode},
     support::{Answer, aws_as, call},
 };
 
 struct Aws {
-    memory: Arc<Memory>,
+    node: TestNode,
     router: Router,
 }
 
 impl Aws {
-    fn open() -> Self {
-        Self::with(&Policy::open())
+    async fn open() -> Self {
+        Self::with(&Policy::open()).await
     }
 
-    fn with(policy: &Policy) -> Self {
-        let memory = Memory::new();
-        let client = ClientId::parse("thing-1").expect("an id");
-        let mut context = Context::new(client.clone());
-        context.thing = client.as_device();
-        let caller = Caller {
-            device: client.as_device().expect("a device"),
-            principal: "test".to_owned(),
-            policy: policy.compile(&context),
-        };
-        let router = aws_as(caller, Arc::<Memory>::clone(&memory));
-        Self { memory, router }
+    async fn with(policy: &Policy) -> Self {
+        let node = TestNode::with_policy(policy.clone()).await;
+        let router = aws_as("thing-1", &node);
+        Self { node, router }
     }
 
     async fn get(&self, uri: &str) -> Answer {

@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test]
 async fn a_shadow_is_updated_read_and_deleted() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     let body = r#"{"state":{"desired":{"a":1}},"clientToken":"t"}"#;
     let updated = aws.post(SHADOW, &[], body).await;
     assert_eq!(updated.status, 200);
@@ -26,7 +26,7 @@ async fn a_shadow_is_updated_read_and_deleted() {
 
 #[tokio::test]
 async fn shadow_errors_have_awss_exceptions_and_words() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     let message = is_error(&aws.get(SHADOW).await, 404, "ResourceNotFoundException");
     assert_eq!(message, "No shadow exists with name: 'thing-1'");
     let message = is_error(
@@ -61,7 +61,7 @@ async fn shadow_errors_have_awss_exceptions_and_words() {
 
 #[tokio::test]
 async fn names_are_checked_because_boto3_does_not() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     for uri in [
         "/things/a%20b/shadow",
         "/things/%FF/shadow",
@@ -80,9 +80,9 @@ async fn names_are_checked_because_boto3_does_not() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refusals_of_the_fleet_have_exceptions() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     for (refused, status, exception, waits) in [
         (Refused::TooManyInFlight, 429, "ThrottlingException", true),
         (
@@ -108,8 +108,8 @@ async fn refusals_of_the_fleet_have_exceptions() {
         ),
         (Refused::Unreadable, 500, "InternalFailureException", false),
     ] {
-        aws.memory.with(|tables| tables.refused = Some(refused));
-        let answer = aws.get(SHADOW).await;
+        aws.node.fail_owners(refused);
+        let answer = aws.post(SHADOW, &[], r#"{"state":{}}"#).await;
         is_error(&answer, status, exception);
         assert_eq!(!answer.header("retry-after").is_empty(), waits);
     }
@@ -117,7 +117,7 @@ async fn refusals_of_the_fleet_have_exceptions() {
 
 #[tokio::test]
 async fn named_shadows_are_listed_in_pages() {
-    let aws = Aws::open();
+    let aws = Aws::open().await;
     for name in ["c", "a", "b"] {
         aws.post(&format!("{SHADOW}?name={name}"), &[], r#"{"state":{}}"#)
             .await;

@@ -10,9 +10,9 @@ use crate::console::Digests;
 
 #[tokio::test(start_paused = true)]
 async fn counts_and_digests_leave_out_what_a_right_does_not_reach() {
-    let door = Door::new();
-    door.memory.add_device("here", r#"{"site":"hq"}"#);
-    door.memory.add_device("there", r#"{"site":"plant"}"#);
+    let door = Door::new().await;
+    door.node.add_device("here", r#"{"site":"hq"}"#).await;
+    door.node.add_device("there", r#"{"site":"plant"}"#).await;
     assert_eq!(ask(&door, "GET", "/", &[], "").await.status, 200);
     let all = door.people.token("all", role("viewer"));
     let some = door.people.token("hq", at_hq());
@@ -26,8 +26,8 @@ async fn counts_and_digests_leave_out_what_a_right_does_not_reach() {
 
     let mut fleet = Digests::open(&door.router, "", &some).await;
     let mut other = Digests::open(&door.router, "?client=there", &some).await;
-    door.memory.add_device("far", r#"{"site":"plant"}"#);
-    door.memory.tell_presence("there");
+    door.node.add_device("far", r#"{"site":"plant"}"#).await;
+    door.node.connect("there").await;
     for digest in [fleet.next().await, other.next().await] {
         assert_eq!(digest["changed"], json!([]));
         assert_eq!(digest["events"], json!([]));

@@ -15,17 +15,12 @@ use futures_util::StreamExt;
 use serde_json::json;
 use tokio::{sync::watch, time::timeout};
 use umbel_core::access::Rights;
-use umbel_http::{
-    Limits,
-    auth::{Denied, Guard},
-    catalog::Refused,
-    router,
-    server::Origin,
-};
+use umbel_http::{Limits, auth::Guard, router, server::Origin};
+use umbel_services::{catalog::Refused, users::Denied};
 
 use self::people::{Door, PASSWORD, People, at_hq, role};
 use crate::{
-    memory::Memory,
+    node::TestNode,
     support::{Answer, JSON, MERGE, call, raw},
 };
 
@@ -43,7 +38,7 @@ fn names(answer: &Answer) -> Vec<String> {
 
 #[tokio::test]
 async fn who_does_not_say_who_they_are_is_asked_to() {
-    let door = Door::new();
+    let door = Door::new().await;
     for uri in ["/api/v1/devices", "/api/v1/me", "/metrics"] {
         let refused = ask(&door, "GET", uri, &[], "").await;
         refused.is_problem(401, "unauthorized");
@@ -61,7 +56,7 @@ async fn who_does_not_say_who_they_are_is_asked_to() {
 
 #[tokio::test]
 async fn a_token_that_was_just_made_elsewhere_is_never_refused() {
-    let door = Door::new();
+    let door = Door::new().await;
     let late = [("authorization", "Bearer umbel_pat_late")];
     let hears = |heard| *door.people.late.lock().expect("no panic") = Some(heard);
     hears(Err(Denied::Undecided(Refused::NoQuorum)));
@@ -78,8 +73,8 @@ async fn a_token_that_was_just_made_elsewhere_is_never_refused() {
 
 #[tokio::test]
 async fn a_viewer_looks_and_changes_nothing() {
-    let door = Door::new();
-    door.memory.add_device("lamp", "{}");
+    let door = Door::new().await;
+    door.node.add_device("lamp", "{}").await;
     let token = door.people.token("watch", role("viewer"));
     let token = (token.0, token.1.as_str());
     let device = ask(&door, "GET", "/api/v1/devices/lamp", &[token], "").await;
@@ -106,11 +101,11 @@ async fn a_viewer_looks_and_changes_nothing() {
 
 #[tokio::test]
 async fn who_is_there_for_one_site_sees_and_changes_only_that() {
-    let door = Door::new();
-    door.memory.add_device("here", r#"{"site":"hq"}"#);
-    door.memory.add_device("there", r#"{"site":"plant"}"#);
+    let door = Door::new().await;
+    door.node.add_device("here", r#"{"site":"hq"}"#).await;
+    door.node.add_device("there", r#"{"site":"plant"}"#).await;
     for client in ["here", "there", "an app"] {
-        door.memory.add_client(client);
+        door.node.connect(client).await;
     }
     let token = door.people.token("hq", at_hq());
     let token = (token.0, token.1.as_str());
@@ -152,7 +147,7 @@ async fn who_is_there_for_one_site_sees_and_changes_only_that() {
 
 #[tokio::test]
 async fn who_is_there_for_one_site_sees_that_site_and_changes_no_other() {
-    let door = Door::new();
+    let door = Door::new().await;
     let admin = door.people.token("admin", role("admin"));
     let hq = door.people.token("hq", at_hq());
     let (admin, hq) = ((admin.0, admin.1.as_str()), (hq.0, hq.1.as_str()));
@@ -184,9 +179,9 @@ async fn who_is_there_for_one_site_sees_that_site_and_changes_no_other() {
 
 #[tokio::test]
 async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
-    let door = Door::new();
-    door.memory.add_device("here", r#"{"site":"hq"}"#);
-    door.memory.add_device("there", r#"{"site":"plant"}"#);
+    let door = Door::new().await;
+    door.node.add_device("here", r#"{"site":"hq"}"#).await;
+    door.node.add_device("there", r#"{"site":"plant"}"#).await;
     let token = door.people.token("hq", at_hq());
     let headers = [(token.0, token.1.as_str())];
     let stream = raw(
@@ -211,13 +206,13 @@ async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
         (text.clone(), false)
     };
     read_until(": umbel").await;
-    door.memory.tell_presence("there");
-    door.memory.tell_presence("here");
+    door.node.update_shadow("there").await;
+    door.node.update_shadow("here").await;
     let (seen, _) = read_until("\"here\"").await;
     assert!(!seen.contains("there"), "{seen}");
     // Another right holds for the stream that is open.
     door.people.token("hq", role("viewer"));
-    door.memory.tell_presence("there");
+    door.node.update_shadow("there").await;
     read_until("\"there\"").await;
     door.people.revoke("hq");
     assert!(read_until("never").await.1, "the stream has ended");
@@ -225,7 +220,7 @@ async fn a_stream_shows_what_its_reader_may_see_and_ends_with_the_right() {
 
 #[tokio::test]
 async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
-    let door = Door::new();
+    let door = Door::new().await;
     let login = |password: &str| json!({ "name": "anna", "password": password }).to_string();
     let ask = async |method: &str, uri: &str, headers: &[Header<'_>], body: &str| {
         ask(&door, method, uri, headers, body).await
@@ -285,7 +280,7 @@ async fn a_session_is_a_cookie_and_a_change_needs_more_than_that() {
 
 #[tokio::test]
 async fn an_administrator_sees_who_is_logged_in_and_ends_that_with_open_streams() {
-    let door = Door::new();
+    let door = Door::new().await;
     let mut cookies = Vec::new();
     for name in ["anna", "ben"] {
         let login = json!({ "name": name, "password": PASSWORD }).to_string();
@@ -335,7 +330,7 @@ async fn an_administrator_sees_who_is_logged_in_and_ends_that_with_open_streams(
 
 #[tokio::test]
 async fn a_session_gets_another_secret_in_time() {
-    let door = Door::new();
+    let door = Door::new().await;
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
     let come = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
     let pair = come.header("set-cookie").split(';').next().expect("a pair");
@@ -352,7 +347,7 @@ async fn a_session_gets_another_secret_in_time() {
 
 #[tokio::test]
 async fn after_wrong_tries_one_has_to_wait() {
-    let door = Door::new();
+    let door = Door::new().await;
     let login = json!({ "name": "anna", "password": "?" }).to_string();
     for _ in 0..3 {
         let wrong = ask(&door, "POST", "/api/v1/login", &[JSON], &login).await;
@@ -365,9 +360,9 @@ async fn after_wrong_tries_one_has_to_wait() {
 
 #[tokio::test]
 async fn a_device_opens_what_is_its_own() {
-    let door = Door::new();
-    door.memory.add_device("lamp", "{}");
-    door.memory.add_device("door", "{}");
+    let door = Door::new().await;
+    door.node.add_device("lamp", "{}").await;
+    door.node.add_device("door", "{}").await;
     let lamp = door.as_device("lamp");
     let state = r#"{"reported":{"on":true}}"#;
     let own = "/api/v1/devices/lamp/shadows/$classic";
@@ -390,7 +385,7 @@ async fn a_device_opens_what_is_its_own() {
 
 #[tokio::test]
 async fn who_asks_too_often_waits_and_is_told_how_long() {
-    let door = Door::with_quota(60);
+    let door = Door::with_quota(60).await;
     let token = door.people.token("eager", role("viewer"));
     let headers = [(token.0, token.1.as_str())];
     let first = ask(&door, "GET", "/api/v1/me", &headers, "").await;
@@ -416,7 +411,7 @@ async fn who_asks_too_often_waits_and_is_told_how_long() {
 
 #[tokio::test]
 async fn browsers_are_told_to_run_and_frame_nothing() {
-    let door = Door::new();
+    let door = Door::new().await;
     let answer = ask(
         &door,
         "GET",
@@ -445,7 +440,13 @@ async fn a_listener_without_tls_offers_little_to_a_network_and_takes_no_secrets_
     let (_stop, stopped) = watch::channel(false);
     let gatekeeper = Arc::<People>::clone(&people);
     let guard = Guard::plain(gatekeeper);
-    let plain = router(Memory::new(), guard, &Limits::default(), stopped);
+    let node = TestNode::new().await;
+    let plain = router(
+        Arc::clone(&node.services),
+        guard,
+        &Limits::default(),
+        stopped,
+    );
     let from = |ip: Ipv4Addr| plain.clone().layer(Extension(Origin(ip.into())));
     let (here, far) = (from(Ipv4Addr::LOCALHOST), from(Ipv4Addr::new(192, 0, 2, 7)));
     let token = people.token("all", Rights::everything());

@@ -9,26 +9,24 @@ use std::{
 
 use axum::{Extension, Router};
 use tokio::sync::watch;
-use umbel_actors::Refused;
+use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     access::{Rights, Selector},
     catalog::{Fault, Name},
-    ids::{ClientId, DeviceId},
-    policy::{Context, Policy},
     time::Timestamp,
 };
 use umbel_http::{
-    Caller, Identify, Limits,
-    auth::{
-        Denied, Gatekeeper, Guard, Login, NewSession, PasswordChange, Principal, Proof, Secret,
-        Session, SessionView, Strangers,
-    },
-    port::BoxFuture,
+    Limits,
+    auth::{Guard, Strangers},
     router,
-    server::{Origin, Peer},
+    server::Origin,
+};
+use umbel_services::{
+    access::{Principal, Proof},
+    users::{Denied, Gatekeeper, Login, NewSession, PasswordChange, Secret, Session, SessionView},
 };
 
-use crate::memory::{Memory, NOW};
+use crate::node::{NOW, TestNode};
 
 pub const PASSWORD: &str = "correct horse battery";
 const HOUR: u64 = 3_600_000;
@@ -211,53 +209,38 @@ impl Gatekeeper for People {
     }
 }
 
-/// Certificates whose bytes are the name of their device.
-struct ByBytes;
-
-impl Identify for ByBytes {
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [rustls::pki_types::CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>> {
-        let leaf = certificates.first().expect("a leaf").as_ref();
-        let device = std::str::from_utf8(leaf).ok();
-        let device = device.and_then(|name| DeviceId::parse(name).ok());
-        let caller = device.map(|device| {
-            let mut context = Context::new(ClientId::from(device.clone()));
-            context.thing = Some(device.clone());
-            Caller {
-                principal: device.as_str().to_owned(),
-                device,
-                policy: Policy::device_default().compile(&context),
-            }
-        });
-        Box::pin(std::future::ready(Ok(caller)))
-    }
-}
-
 /// Our API behind TLS, as somebody far away finds it.
 pub struct Door {
-    pub memory: Arc<Memory>,
+    pub node: TestNode,
     pub people: Arc<People>,
     pub router: Router,
     _stop: watch::Sender<bool>,
 }
 
 impl Door {
-    pub fn new() -> Self {
-        Self::with_quota(10_000)
+    pub async fn new() -> Self {
+        Self::with_quota(10_000).await
     }
 
-    pub fn with_quota(requests_per_minute: u32) -> Self {
-        let (memory, people) = (Memory::new(), Arc::new(People::default()));
+    pub async fn with_quota(requests_per_minute: u32) -> Self {
+        let (node, people) = (TestNode::new().await, Arc::new(People::default()));
         let (stop, stopped) = watch::channel(false);
         let gatekeeper = Arc::<People>::clone(&people);
-        let guard = Guard::secure(gatekeeper, Arc::new(ByBytes), requests_per_minute);
-        let backend = Arc::<Memory>::clone(&memory);
-        let router = router(backend, guard, &Limits::default(), stopped);
+        let guard = Guard::secure(
+            gatekeeper,
+            Arc::clone(&node.services.identity),
+            requests_per_minute,
+        );
+
+        let router = router(
+            Arc::clone(&node.services),
+            guard,
+            &Limits::default(),
+            stopped,
+        );
         let far = Ipv4Addr::new(192, 0, 2, 7).into();
         Self {
-            memory,
+            node,
             people,
             router: router.layer(Extension(Origin(far))),
             _stop: stop,
@@ -266,8 +249,6 @@ impl Door {
 
     /// The same for a device that shows its certificate.
     pub fn as_device(&self, name: &str) -> Router {
-        let leaf = rustls::pki_types::CertificateDer::from(name.as_bytes().to_vec());
-        let certificates = Arc::from([leaf]);
-        self.router.clone().layer(Extension(Peer { certificates }))
+        self.router.clone().layer(Extension(self.node.peer(name)))
     }
 }

@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::{PATIENCE, World};
+use super::{TIMEOUT, World};
 use crate::support::{MERGE, call, raw};
 
 #[tokio::test]
@@ -15,7 +15,7 @@ async fn a_device_that_connects_is_online_with_its_session() {
         .get("/api/v1/devices/camera-1")
         .await
         .is_problem(404, "not-found");
-    let _session = world.connect("camera-1").await;
+    let _session = world.node.connect("camera-1").await;
     let device = world.get("/api/v1/devices/camera-1").await.json();
     assert_eq!(device["state"], "online");
     assert_eq!(device["reason"], "CONNECTED");
@@ -36,7 +36,7 @@ async fn a_device_that_connects_is_online_with_its_session() {
 #[tokio::test]
 async fn a_client_is_shown_connected_and_then_gone() {
     let world = World::new().await;
-    let session = world.connect("camera-1").await;
+    let session = world.node.connect("camera-1").await;
     let client = world.get("/api/v1/clients/camera-1").await.json();
     assert_eq!(
         (&client["kind"], &client["connected"]),
@@ -52,11 +52,7 @@ async fn a_client_is_shown_connected_and_then_gone() {
         (&shown["connected"], &shown["thingName"]),
         (&json!(true), &json!("camera-1"))
     );
-    session
-        .close(umbel_mqtt::close::Close::silent(
-            umbel_mqtt::close::CloseCause::ConnectionLost,
-        ))
-        .await;
+    session.lose_connection().await;
     let gone = world.eventually("/api/v1/clients/camera-1", |client| {
         client["connected"] == false
     });
@@ -72,7 +68,7 @@ async fn a_client_is_shown_connected_and_then_gone() {
 #[tokio::test]
 async fn a_kicked_client_is_told_to_go() {
     let world = World::new().await;
-    let _session = world.connect("camera-1").await;
+    let _session = world.node.connect("camera-1").await;
     assert_eq!(
         world
             .send("DELETE", "/api/v1/clients/camera-1", &[], "")
@@ -91,14 +87,14 @@ async fn presence_and_shadow_changes_reach_the_stream() {
     let world = World::new().await;
     let response = raw(&world.api, "GET", "/api/v1/events", &[], Body::empty()).await;
     let mut body = response.into_body().into_data_stream();
-    let _session = world.connect("camera-1").await;
+    let _session = world.node.connect("camera-1").await;
     let uri = "/api/v1/devices/camera-1/shadows/config";
     world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
     let mut text = String::new();
     while !text.contains("event: shadow") {
-        let next = timeout(PATIENCE, body.next()).await.expect("in time");
+        let next = timeout(TIMEOUT, body.next()).await.expect("in time");
         let chunk = next.expect("no end").expect("a chunk");
         text.push_str(std::str::from_utf8(&chunk).expect("UTF-8"));
     }

@@ -4,7 +4,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use umbel_storage::ledger::Refusal;
 
-use super::{PATIENCE, World};
+use super::{TIMEOUT, World};
 use crate::support::{MERGE, call};
 
 #[tokio::test]
@@ -14,7 +14,7 @@ async fn a_full_disk_refuses_writes_by_name_and_reads_go_on() {
     world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    world.ledger.refuse(Some(Refusal::StorageFull));
+    world.node.ledger.refuse(Some(Refusal::StorageFull));
     let refused = world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":2}}"#)
         .await;
@@ -32,7 +32,7 @@ async fn a_full_disk_refuses_writes_by_name_and_reads_go_on() {
         "ServiceUnavailableException"
     );
     assert_eq!(world.get(uri).await.json()["desired"], json!({"a": 1}));
-    world.ledger.refuse(None);
+    world.node.ledger.refuse(None);
     assert_eq!(
         world
             .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":2}}"#)
@@ -46,18 +46,18 @@ async fn a_full_disk_refuses_writes_by_name_and_reads_go_on() {
 async fn too_many_requests_of_one_device_are_429() {
     let world = World::new().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
-    world.ledger.hold();
+    world.node.ledger.hold();
     let many = futures_util::future::join_all((0..102).map(async |_| {
         let answer = world
             .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
             .await;
         if answer.status == 429 {
             assert_eq!(answer.header("retry-after"), "1");
-            world.ledger.release();
+            world.node.ledger.release();
         }
         answer.status
     }));
-    let answers = timeout(PATIENCE, many).await.expect("in time");
+    let answers = timeout(TIMEOUT, many).await.expect("in time");
     assert_eq!(
         answers.iter().filter(|status| **status == 200).count(),
         100,
@@ -68,9 +68,8 @@ async fn too_many_requests_of_one_device_are_429() {
 
 #[tokio::test]
 async fn a_stopped_fleet_refuses_by_name() {
-    let mut world = World::new().await;
-    let running = world.running.take().expect("runs");
-    running.shutdown(PATIENCE).await;
+    let world = World::new().await;
+    world.node.stop_fleet().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     let refused = world
         .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
