@@ -12,8 +12,6 @@ pub mod config;
 pub mod datadir;
 pub mod dev;
 mod membership;
-#[cfg(test)]
-mod oidc_tests;
 mod ports_file;
 mod preflight;
 mod private;
@@ -22,6 +20,8 @@ mod renewal;
 mod run;
 mod systemd;
 pub mod telemetry;
+#[cfg(test)]
+mod tests;
 pub mod threads;
 
 pub use self::run::main;

@@ -13,6 +13,7 @@ mod console;
 mod cursor;
 mod etag;
 pub mod f2_certificates;
+mod json;
 pub mod limits;
 pub mod metrics;
 mod problem;

@@ -5,10 +5,11 @@ use axum::{
     http::{HeaderMap, header},
 };
 use bytes::Bytes;
-use serde::{Deserializer, Serialize, de::DeserializeOwned};
+use serde::{Deserializer, de::DeserializeOwned};
 use serde_json::Value;
-use umbel_core::json::{self, Json, JsonError, JsonLimits, Members};
+use umbel_core::json::{self, Json, Members};
 
+pub(super) use crate::json::{bytes, members, read};
 use crate::problem::{Kind, Problem};
 
 /// A whole resource.
@@ -96,21 +97,6 @@ pub(super) fn escaped(name: &str) -> String {
     name.replace('~', "~0").replace('/', "~1")
 }
 
-/// A value of ours as JSON.
-pub(super) fn bytes(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value)
-        .expect("our own types are JSON")
-        .into()
-}
-
-/// The members of a value of ours that is an object.
-pub(crate) fn members(value: &impl Serialize) -> Members {
-    match read(&bytes(value)) {
-        Ok(Json::Object(members)) => members,
-        Ok(_) | Err(_) => Members::default(),
-    }
-}
-
 /// An object as JSON.
 pub(super) fn text(members: Members) -> String {
     let mut out = String::new();
@@ -150,33 +136,6 @@ fn foreign_charset(parameter: &str) -> Option<&str> {
         .iter()
         .any(|known| value.eq_ignore_ascii_case(known));
     (name.trim().eq_ignore_ascii_case("charset") && !is_ours).then_some(value)
-}
-
-/// JSON within the limits.
-pub(super) fn read(body: &[u8]) -> Result<Json, Problem> {
-    // The edge has bounded the bytes already.
-    let limits = JsonLimits {
-        bytes: usize::MAX,
-        wide_numbers: true,
-        ..JsonLimits::default()
-    };
-    json::read(body, &limits).map_err(|error| {
-        let code = match &error {
-            JsonError::Utf8 => {
-                return Problem::new(Kind::UnsupportedMediaType).with_detail(error.to_string());
-            },
-            JsonError::TooLarge { .. } => {
-                return Problem::new(Kind::TooLarge).with_detail(error.to_string());
-            },
-            JsonError::TooDeep { .. } => "too-deep",
-            JsonError::TooManyNodes { .. } => "too-many-values",
-            JsonError::KeyTooLong { .. } => "key-too-long",
-            JsonError::Number(_) => "number",
-            JsonError::DuplicateKey(_) => "duplicate-key",
-            JsonError::Syntax(_) => "syntax",
-        };
-        Problem::invalid("#", code, error.to_string())
-    })
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use umbel_services::{
 
 pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
 use self::routes::{Route, routes};
-pub(crate) use self::{body::members, faces::errors::Dialect, input::Segments};
+pub(crate) use self::{faces::errors::Dialect, input::Segments};
 use crate::{
     audit::Audit,
     auth::{Guard, name_requester},

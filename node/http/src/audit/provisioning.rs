@@ -8,7 +8,7 @@ use umbel_services::{
 };
 
 use super::Change;
-use crate::{api::members, problem::Problem};
+use crate::{json::members, problem::Problem};
 
 /// The door that a route is.
 pub(super) fn door(route: &str) -> Option<Door> {

@@ -8,7 +8,7 @@ use umbel_core::{
 use umbel_services::Services;
 
 use super::Change;
-use crate::api::{catalog::model::AnyResource, members};
+use crate::{api::catalog::model::AnyResource, json::members};
 
 /// A resource as somebody who may read it is shown it: without its secrets.
 pub(super) struct Seen {

@@ -273,9 +273,8 @@ async fn carry_out(call: &Call, wish: Change) -> Result<u64, Refused> {
 }
 
 /// Looks something up in the catalog.
-pub(super) fn read<T: Default>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
-    let catalog = &call.services.catalog;
-    catalog.read(|catalog| look(catalog))
+pub(super) fn read<T>(call: &Call, look: impl Fn(&Catalog) -> T) -> T {
+    call.services.catalog.read(look)
 }
 
 pub(super) fn named(text: &str) -> Result<Name, AwsError> {

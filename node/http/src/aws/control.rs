@@ -124,7 +124,7 @@ pub(crate) const ACTS: &[(&str, &str, &str)] = &[
     ("DELETE /cacertificate/{authority}", "authority", "delete"),
 ];
 
-/// What the control plane needs beside the backend.
+/// What the control plane needs beside the services.
 pub struct Control {
     /// Who knows the tokens that sign.
     pub gatekeeper: Arc<dyn Gatekeeper>,

@@ -19,7 +19,10 @@ use umbel_core::{
 };
 use umbel_services::{
     access::Scope,
-    devices::arn::{arn, thing_id},
+    devices::{
+        arn::{arn, thing_id},
+        as_patch,
+    },
     json::both,
 };
 
@@ -32,9 +35,9 @@ use super::{
     wire::{answer, shape},
 };
 use crate::{
-    api::{devices::model::Registration, members},
     audit::{About, Change},
     cursor,
+    json::members,
 };
 
 /// How often a change begins anew after somebody else was faster.
@@ -325,7 +328,7 @@ fn shown(device: &DeviceView, region: &str) -> Value {
 
 /// What people say of a device, for the audit log.
 fn described(said: &Attributes) -> Members {
-    members(&Registration::from(said))
+    members(&as_patch(said))
 }
 
 fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {

@@ -30,7 +30,7 @@ const PLACE: &str = "cameras/certificate";
 /// What the key of the cluster signs to give that of upload addresses, and for nothing else.
 const UPLOADS: &[u8] = b"umbel/camera-uploads";
 
-/// See [`Secrets`].
+/// The shared camera certificate, and the key that signs upload URLs.
 pub struct CameraSecrets {
     issuer: Arc<CertificateIssuer>,
     vault: Arc<dyn Vault>,

@@ -1,7 +1,7 @@
 //! Authorities of the catalog whose keys are in it: every node signs with them.
 //!
 //! A key comes in once, over the API or from the folder of a new cluster's first node, and is sealed before it goes anywhere
-//! ([`sealing`]). Which authority signs for whom follows from what the catalog says of them ([`choice`]).
+//! ([`Sealer`]). Which authority signs for whom follows from what the catalog says of them ([`choose`]).
 
 use std::{sync::Arc, time::Duration};
 

@@ -39,7 +39,7 @@ const LIFE: Duration = Duration::from_hours(24 * 365);
 /// How long one is that somebody gets to bring a device in by hand (AWS: the same).
 const CLAIM_LIFE: Duration = Duration::from_mins(5);
 
-/// See [`Enrolment`].
+/// Issues device certificates for all provisioning methods.
 pub struct CertificateIssuer {
     pub signers: Arc<Signers>,
     /// Keeps what is known of certificates.

@@ -1,4 +1,4 @@
-//! The recent usage samples of this node and of the others. `compose/usage.rs` takes the samples.
+//! The recent usage samples of this node and of the others. `compose/sampler.rs` takes the samples.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -24,7 +24,7 @@ use umbel_core::{
 use self::edits::change_device;
 pub use self::{
     edits::{admitted, is_race, listed, outrun},
-    model::{CLASSIC, State, presence},
+    model::{CLASSIC, State, as_patch, presence},
 };
 use crate::{catalog::CatalogService, clients::ClientService};
 

@@ -1,7 +1,8 @@
 //! Device values that the feed and the HTTP API share.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::device::Presence;
+use serde_json::{Value, json};
+use umbel_core::device::{Attributes, Presence};
 use utoipa::ToSchema;
 
 /// The presence state of a device, according to its shard owner.
@@ -45,3 +46,22 @@ pub fn presence(name: &str) -> Option<Presence> {
 
 /// The classic shadow's name in our API.
 pub const CLASSIC: &str = "$classic";
+
+/// The merge patch that turns empty attributes into `attributes`.
+pub fn as_patch(attributes: &Attributes) -> Value {
+    let mut patch = json!({
+        "type": attributes.device_type,
+        "site": attributes.site,
+        "region": attributes.region,
+        "groups": attributes.groups,
+        "tags": attributes.tags,
+        "attributes": attributes.free,
+        "location": (!attributes.location.is_empty()).then_some(&attributes.location),
+        "maintenance": attributes.maintenance.then_some(true),
+    });
+    if let Value::Object(fields) = &mut patch {
+        let empty = [Value::Null, json!([]), json!({})];
+        fields.retain(|_, value| !empty.contains(value));
+    }
+    patch
+}

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use umbel_actors::{EditError, Refused};
 use umbel_core::{device::Attributes, ids::DeviceId};
 
-use super::DeviceService;
+use super::{DeviceService, as_patch};
 
 /// After this time, only a caller without a device scope can reuse an ID that still has data.
 const RETENTION: Duration = Duration::from_hours(24 * 90);
@@ -32,7 +31,7 @@ impl DeviceService {
     async fn write_tombstone(&self, id: &DeviceId) -> Result<(), Refused> {
         let (store, key) = (self.router.kv()?, key(id));
         if let Some(device) = self.router.device(id).await? {
-            let value = as_patch(&device.record.attributes);
+            let value = as_patch(&device.record.attributes).to_string();
             let (old, until) = (store.get(&key).await?, self.clock.shared() + RETENTION);
             store.swap(&key, old, value, until).await?;
         }
@@ -46,23 +45,4 @@ impl DeviceService {
         let value = store.get(&key(id)).await?;
         Ok(value.and_then(|value| Attributes::default().patched(&value.into()).ok()))
     }
-}
-
-/// The merge patch that turns empty attributes into `attributes`.
-fn as_patch(attributes: &Attributes) -> String {
-    let mut patch = json!({
-        "type": attributes.device_type,
-        "site": attributes.site,
-        "region": attributes.region,
-        "groups": attributes.groups,
-        "tags": attributes.tags,
-        "attributes": attributes.free,
-        "location": (!attributes.location.is_empty()).then_some(&attributes.location),
-        "maintenance": attributes.maintenance.then_some(true),
-    });
-    if let Value::Object(fields) = &mut patch {
-        let empty = [Value::Null, json!([]), json!({})];
-        fields.retain(|_, value| !empty.contains(value));
-    }
-    patch.to_string()
 }

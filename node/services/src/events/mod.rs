@@ -1,5 +1,6 @@
 //! Events of devices together with their media: the file first, then the row that names it; and reading through any node.
 
+mod ingest;
 mod media;
 mod peers;
 
@@ -13,6 +14,7 @@ use umbel_core::{
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
 
 pub use self::{
+    ingest::{Incoming, Inline, is_new},
     media::{LocalMedia, MediaSettings},
     peers::{MediaAnswer, MediaAsk},
 };

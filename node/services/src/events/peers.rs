@@ -67,7 +67,7 @@ impl ClusterService {
         &self.0.media.files
     }
 
-    /// At most [`CHUNK_BYTES_MAX`] of a file, wherever it lies.
+    /// At most [`umbel_media::CHUNK_BYTES_MAX`] of a file, wherever it lies.
     pub(crate) fn read_media(
         &self,
         file: MediaFile,

@@ -3,6 +3,7 @@
 mod model;
 mod peers;
 mod relay;
+mod visibility;
 
 use std::{pin::Pin, sync::Arc};
 
@@ -14,6 +15,7 @@ pub use self::{
     model::{CHANGES, Change, Event},
     peers::answer,
     relay::Carried,
+    visibility::only_seen,
 };
 use crate::cluster::ClusterService;
 

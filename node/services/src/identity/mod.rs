@@ -12,7 +12,7 @@
 //!   end if they may not be there any more.
 //!
 //! Who owns a name that several clients want is decided with the session's record: `umbel_core::device::Proof`. Devices that call
-//! our API over HTTPS are identified here, too; people and programs by [`crate::people`].
+//! our API over HTTPS are identified here, too; people and programs by [`crate::users`].
 
 mod attached_policies;
 mod authenticator;

@@ -442,7 +442,7 @@ async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_do
         let identity = house.connect(listener, client, chain).await.unwrap();
         assert_eq!(may(&identity.policy), both, "{listener}");
     }
-    let caller = Identify::identify(&house.access, &lamp).await;
+    let caller = house.access.identify(&lamp).await;
     assert_eq!(may(&caller.unwrap().unwrap().policy), both);
 
     // Another node says that it has another one now: who is connected hears of it, and who calls.
@@ -467,7 +467,7 @@ async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_do
     let Standing::Under(policy) = house.access.judge_again(known) else {
         panic!("it may stay");
     };
-    let caller = Identify::identify(&house.access, &lamp).await;
+    let caller = house.access.identify(&lamp).await;
     for policy in [policy, caller.unwrap().unwrap().policy] {
         assert_eq!(may(&policy), [false, false, false, true]);
     }

@@ -1,6 +1,6 @@
 //! The doors over MQTT at which a template makes a device: by [`claim`], and at its [`first_connect`].
 //!
-//! Both put a certificate on record that is worth nothing yet, and end in [`Office::apply`]. What a template makes of a device is
+//! Both put a certificate on record that is worth nothing yet, and end in [`ProvisioningService::apply`]. What a template makes of a device is
 //! core's to say, and who gets a name is decided where the doors over HTTPS ask, too.
 
 mod audit;

@@ -2,8 +2,8 @@
 //! the owners' ([`SiteStore`]), and this is what goes between the two clusters.
 //!
 //! The site dials ([`exchange`], [`dialer`]) and any node of the cloud answers ([`cloud`]), in calls that may all be repeated
-//! ([`wire`]). Both take changes in and out in the same way ([`transfer`]); [`resources`] and trust ([`authority`]) go down,
-//! [`events`] up, and [`commands`] down and their results up. The owner of the first shard looks after the links ([`upkeep`]), and people ask for [`links`].
+//! ([`wire`]). Both take changes in and out in the same way ([`transfer`]); [`resources`] and trust ([`ca`]) go down,
+//! [`upload`] up, and [`commands`] down and their results up. The owner of the first shard looks after the links ([`maintenance`]), and people ask for [`links`].
 
 mod ca;
 mod cloud;
@@ -16,12 +16,12 @@ mod maintenance;
 mod metrics;
 mod model;
 mod resources;
+#[cfg(test)]
+mod tests;
 mod token;
 mod transfer;
 mod upload;
 mod wire;
-#[cfg(test)]
-mod wire_tests;
 
 use std::{path::PathBuf, sync::Arc};
 

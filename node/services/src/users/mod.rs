@@ -1,10 +1,8 @@
 //! People and programs: who there is, what proves it, and what they may do.
 //!
-//! The catalog says who there is. [`People`] follows it and answers for the doors of the API ([`Gatekeeper`]) from memory;
+//! The catalog says who there is. [`UserService`] follows it and answers for the doors of the API ([`Gatekeeper`]) from memory;
 //! what changes people, their sessions and their tokens goes through the catalog and so holds on every node. Passwords of MQTT
 //! apps are checked in the same place ([`PasswordChecks`]).
-//!
-//! [`Gatekeeper`]: umbel_http::auth::Gatekeeper
 
 mod aws_keys;
 mod bootstrap;

@@ -12,9 +12,10 @@ use umbel_core::{
     event::{EventId, Part},
     ids::DeviceId,
 };
+use umbel_services::events::is_new;
 use utoipa::ToSchema;
 
-use super::{events, ingest::is_new, large_body::check_length, model::url, stored};
+use super::{events, large_body::check_length, model::url, stored};
 use crate::{
     api::{
         Context,

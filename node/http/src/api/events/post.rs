@@ -10,10 +10,13 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::event::{Data, EventId, Part, PersonId};
-use umbel_services::access::Principal;
+use umbel_services::{
+    access::Principal,
+    events::{Incoming, Inline},
+};
 use utoipa::ToSchema;
 
-use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX, Incoming, Inline, ingest};
+use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX};
 use crate::{
     api::{
         Context, body,
@@ -168,7 +171,9 @@ pub(super) async fn post(
     let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());
     let ids: Vec<_> = all.iter().map(id_of).collect();
     let all = all.into_iter().map(read).collect();
-    let results = ingest(&context, &id, all).await?;
+    let results = super::events(&context)?
+        .ingest(&context.event_rate, &id, all)
+        .await?;
     let mut taken = EventsTaken::default();
     for (index, (id, result)) in ids.into_iter().zip(results).enumerate() {
         match result {

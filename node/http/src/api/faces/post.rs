@@ -21,7 +21,8 @@ use crate::{
         Context,
         events::{
             attachments::{AttachmentPath, attach, content_type},
-            ingest::{BATCH_BYTES_MAX, EVENTS_MAX, ingest},
+            events,
+            ingest::{BATCH_BYTES_MAX, EVENTS_MAX},
         },
         input::Parameters,
         lists::is_in_dev_mode,
@@ -214,7 +215,9 @@ async fn take(
         is_media,
     };
     let all = messages.into_iter().map(|one| reader.read(one)).collect();
-    let results = ingest(context, &id, all).await?;
+    let results = events(context)?
+        .ingest(&context.event_rate, &id, all)
+        .await?;
     let only = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
     let (count, both) = (ids.len(), ids.into_iter().zip(results));
     let rejected = |(event_id, result): (_, Result<bool, String>)| {

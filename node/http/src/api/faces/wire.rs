@@ -7,11 +7,9 @@ use umbel_core::{
     event::{Data, EventId, Part, PersonId},
     ids::DeviceId,
 };
+use umbel_services::events::{Incoming, Inline};
 
-use crate::api::{
-    body,
-    events::ingest::{self, Incoming, Inline},
-};
+use crate::api::{body, events::ingest};
 
 /// Most bytes of a picture. Boxes aim at 50 KiB, and send what they have if that fails.
 pub(super) const IMAGE_BYTES_MAX: usize = 256 << 10;

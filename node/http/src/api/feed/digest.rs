@@ -22,10 +22,10 @@ use umbel_actors::Counted;
 use umbel_core::access::Area;
 use umbel_services::{
     access::{Permit, Principal, Reader},
-    feed::{CHANGES, Event, EventStream, Feed},
+    feed::{CHANGES, Event, EventStream, Feed, only_seen},
 };
 
-use super::{RETRY, until_stop, visibility};
+use super::{RETRY, until_stop};
 use crate::{
     api::{Context, fleet::model::Digest, input::Parameters, openapi::problems::Always},
     metrics as names,
@@ -136,7 +136,7 @@ impl Watcher {
         if let Some((client, feed)) = &mut self.followed {
             let (found, is_whole) = waiting(feed, client);
             let found = stream::iter(found).map(Feed::Event);
-            let seen = visibility::only_seen(found, self.reader.clone(), Arc::clone(&services));
+            let seen = only_seen(found, self.reader.clone(), Arc::clone(&services));
             for next in seen.collect::<Vec<_>>().await {
                 if let Feed::Event(event) = next {
                     changed.insert(event.change.name());

@@ -20,14 +20,13 @@ use tokio::sync::watch;
 use umbel_core::access::Area;
 use umbel_services::{
     access::{Permit, Principal, Reader},
-    feed::{CHANGES, Event, Feed},
+    feed::{CHANGES, Event, Feed, only_seen},
 };
 
 use super::{Context, input::Parameters, openapi::problems::Always};
 use crate::{metrics as names, problem::Problem};
 
 pub(super) mod digest;
-mod visibility;
 
 const LAST_EVENT_ID: &str = "last-event-id";
 /// How long a reader waits before it connects again.
@@ -87,7 +86,7 @@ pub(super) async fn stream(
     let shut_out = reader
         .clone()
         .until_shut_out(context.gatekeeper, Area::Devices);
-    let feed = visibility::only_seen(feed, reader, context.services);
+    let feed = only_seen(feed, reader, context.services);
     let events = frames(feed, wanted, permit).take_until(Box::pin(shut_out));
     let events = until_stop(events, context.stop.clone());
     let heartbeat = KeepAlive::new()

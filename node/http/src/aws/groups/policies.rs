@@ -14,7 +14,6 @@ use umbel_core::{
 use umbel_services::catalog::Refused;
 
 use crate::{
-    api::members,
     audit::Change,
     aws::{
         call::Call,
@@ -22,6 +21,7 @@ use crate::{
         error::{AwsError, Exception},
         wire::answer,
     },
+    json::members,
 };
 
 /// How often a change begins anew after somebody else was faster.

@@ -26,7 +26,6 @@ use umbel_services::{
 
 use super::unsigned;
 use crate::{
-    api::members,
     audit::{About, Change},
     aws::{
         call::Call,
@@ -35,6 +34,7 @@ use crate::{
         error::{AwsError, Exception},
         wire::{answer, shape},
     },
+    json::members,
     problem::{self},
 };
 

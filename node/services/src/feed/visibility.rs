@@ -4,11 +4,9 @@ use std::{collections::BTreeSet, future, sync::Arc};
 
 use futures_util::{Stream, StreamExt};
 use umbel_core::{access::Area, ids::DeviceId};
-use umbel_services::{
-    Services,
-    access::Reader,
-    feed::{Change, Event, Feed},
-};
+
+use super::{Change, Event, Feed};
+use crate::{Services, access::Reader};
 
 /// Records that are asked for at once; some are on other nodes.
 const AT_ONCE: usize = 32;
@@ -24,7 +22,7 @@ enum Known {
 }
 
 /// The events that the reader may see at the moment they come.
-pub(super) fn only_seen(
+pub fn only_seen(
     feed: impl Stream<Item = Feed> + Send,
     reader: Reader,
     services: Arc<Services>,

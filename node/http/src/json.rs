@@ -1,0 +1,49 @@
+//! JSON parsing and conversion for all adapters and the audit log.
+
+use bytes::Bytes;
+use serde::Serialize;
+use umbel_core::json::{self, Json, JsonError, JsonLimits, Members};
+
+use crate::problem::{Kind, Problem};
+
+/// JSON within the limits.
+pub(crate) fn read(body: &[u8]) -> Result<Json, Problem> {
+    // The edge has bounded the bytes already.
+    let limits = JsonLimits {
+        bytes: usize::MAX,
+        wide_numbers: true,
+        ..JsonLimits::default()
+    };
+    json::read(body, &limits).map_err(|error| {
+        let code = match &error {
+            JsonError::Utf8 => {
+                return Problem::new(Kind::UnsupportedMediaType).with_detail(error.to_string());
+            },
+            JsonError::TooLarge { .. } => {
+                return Problem::new(Kind::TooLarge).with_detail(error.to_string());
+            },
+            JsonError::TooDeep { .. } => "too-deep",
+            JsonError::TooManyNodes { .. } => "too-many-values",
+            JsonError::KeyTooLong { .. } => "key-too-long",
+            JsonError::Number(_) => "number",
+            JsonError::DuplicateKey(_) => "duplicate-key",
+            JsonError::Syntax(_) => "syntax",
+        };
+        Problem::invalid("#", code, error.to_string())
+    })
+}
+
+/// A value of ours as JSON.
+pub(crate) fn bytes(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value)
+        .expect("our own types are JSON")
+        .into()
+}
+
+/// The members of a value of ours that is an object.
+pub(crate) fn members(value: &impl Serialize) -> Members {
+    match read(&bytes(value)) {
+        Ok(Json::Object(members)) => members,
+        Ok(_) | Err(_) => Members::default(),
+    }
+}

@@ -1,0 +1,3 @@
+//! Tests that start a whole node in this process.
+
+mod oidc;
