@@ -14,7 +14,7 @@ use umbel_core::{
 };
 use umbel_storage::table::Operation;
 
-use super::wire::hex;
+use super::{World, device, quick, wire::hex};
 use crate::{
     fleet::alerts::write,
     remote::{
@@ -203,3 +203,33 @@ const MESSAGES: [&str; 12] = [
     "1b0200",
     "1b030102",
 ];
+
+#[tokio::test]
+async fn a_device_that_is_registered_again_does_not_inherit_an_alert() {
+    let world = World::new(quick()).await;
+    let (router, id) = (&world.router, device("d"));
+    let probe = Probe {
+        among: None,
+        by: None,
+        concern: Concern::Metric {
+            name: "m".to_owned(),
+            bound: Bound {
+                is_upper: true,
+                limit: 2.0,
+                clear: 1.0,
+            },
+            max_age: Duration::from_mins(1),
+        },
+    };
+    let is_still_in_alert = async || {
+        let (store, tracked) = (router.alerts().expect("supported"), ["d".to_owned()].into());
+        let (groups, _) = store.survey(&probe, &tracked).await.expect("served");
+        groups.named != Groups::default().named
+    };
+    router.create_device(&id, "{}".into()).await.expect("new");
+    assert!(is_still_in_alert().await, "missing data resolves no alert");
+
+    router.delete_device(&id, None).await.expect("registered");
+    router.create_device(&id, "{}".into()).await.expect("new");
+    assert!(!is_still_in_alert().await);
+}

@@ -18,7 +18,9 @@ mod site_sync;
 mod sleep;
 mod sorted;
 mod sweep;
+mod unknown_outcome;
 mod wire;
+mod wire_variants;
 
 use std::{
     sync::{
