@@ -9,63 +9,81 @@
 //!
 //! | folder | inside |
 //! | --- | --- |
-//! | `remote` | what nodes say to each other about devices |
 //! | `bookkeeping` | small bounded tables of what a node remembers beside the records |
-//! | `device`, `shard` | the actor of a device, and the table of the shard that wakes it: they know each other |
-//! | `upkeep` | what the owner of shards does unasked: recovery, timers, clean-up |
-//! | `executions` | what becomes of rollouts and commands on each device: one writer for a shard |
-//! | `site_sync` | what a shard keeps for the link of a site: replicas, outbox, conflicts |
-//! | `fleet` | the devices of this node: commands, reads, answers to other nodes |
-//! | `router` | the devices of the cluster, and the connections of this node |
+//! | `device`, `shard` | the device actor, the shard table that wakes it, and `ShardWriter` for rows without an actor |
+//! | `upkeep` | recovery, timers and garbage collection on a shard owner |
+//! | `fleet`, `router` | the devices of this node, and those of the cluster |
+//! | `gateway` | the connections of this node |
+//! | `rpc` | typed requests between nodes |
+//! | `tasks` | the runner of background tasks |
+//!
+//! Every other folder is a feature. Its `client.rs` is the API on any node, `rpc.rs` has its requests, and `owner.rs` runs
+//! on the shard owner.
 //!
 //! Deliberately absent: sockets, MQTT packets, HTTP, openraft, and any decision about the domain.
 
+mod alerts;
+mod audit;
 mod bookkeeping;
+mod certificates;
 mod config;
+mod configurations;
+mod controllers;
 mod device;
-mod event_rows;
-mod executions;
+mod events;
 mod feed;
 mod fleet;
-mod heartbeat;
+mod gateway;
+mod heartbeats;
+mod kv;
+pub mod lists;
 pub mod metrics;
 mod model;
 pub mod ports;
+mod profiles;
 mod records;
-pub mod remote;
+pub mod rollouts;
 mod router;
+pub mod rpc;
+mod search;
 mod shard;
-mod site_sync;
-mod upkeep;
-
+pub mod sites;
+mod streams;
+pub mod tasks;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
-pub use bookkeeping::{restart_policy::RestartPolicy, take_overs::TakeOvers};
+pub use alerts::client::AlertStore;
+pub use audit::owner::ENTRIES_MAX;
+pub use bookkeeping::{restart_policy::RestartPolicy, takeover_limit::TakeOvers};
 pub use config::{Config, FailPoint};
+pub use controllers::client::{ControllerStore, GroupScan};
+pub use events::{
+    client::{Deleted, EventStore},
+    rpc::{EventPage, Written},
+};
 pub use feed::{Delivery, Events, FleetEvent, FleetEventKind};
 pub use fleet::{
     LocalFleet,
-    audit::ENTRIES_MAX,
-    query::PAGE_MAX,
-    running::{Running, StartError},
+    lifecycle::{Running, StartError},
 };
-pub use heartbeat::{Configuration, LastWords, Noted};
+pub use gateway::{
+    activity::{Opened, Pulse},
+    reconciliation::Rounds,
+};
+pub use heartbeats::model::{Configuration, LastWords, Noted};
+pub use kv::client::KvStore;
+pub use lists::client::Lists;
 pub use model::{
     AuditPage, ByPresence, CertificateError, CertificatePage, ConfigurationProgress, Counted,
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
-pub use remote::{
-    events::{EventPage, Written},
-    sorted::SortedPage,
-};
-pub use router::controllers::{ControllerStore, GroupScan};
-pub use router::{
-    AlertStore, Committed, Executions, FleetRouter, KvStore, Opened, Pulse, RolloutProgress,
-    Rounds, StreamStatuses, Superseded, Tapped, Timing,
-    events::{Deleted, EventStore},
-    list_sync::Lists,
-    site_sync::SiteStore,
-};
-pub use upkeep::recover::Recovered;
+pub use profiles::Committed;
+pub use rollouts::client::{Executions, RolloutProgress};
+pub use router::{FleetRouter, Superseded, Timing};
+pub use search::{query::PAGE_MAX, rpc::SortedPage};
+pub use sites::client::SiteStore;
+pub use streams::client::{StreamStatuses, Tapped};
+pub use upkeep::recovery::Recovered;

@@ -6,10 +6,12 @@ use metrics::{
     Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
-use umbel_core::quota::Quota;
-use umbel_core::shadow::{Reply, Verb};
+use umbel_core::{
+    quota::Quota,
+    shadow::{Reply, Verb},
+};
 
-use crate::{model::Refused, remote::Answer};
+use crate::model::Refused;
 
 /// Actors awake now.
 pub const AWAKE: &str = "umbel_actors_awake";
@@ -150,6 +152,7 @@ pub fn describe() {
     describe_quotas();
     describe_streams();
     describe_sites();
+    crate::tasks::status::describe();
     describe_gauge!(AWAKE, "Device actors that are awake");
     describe_counter!(WAKES, "Device actor wake-ups");
     describe_counter!(SLEEPS, "Device actors put to sleep");
@@ -377,11 +380,8 @@ impl ForwardMeters {
 }
 
 /// Counts a question to an owner.
-pub(crate) fn count_forward(verb: &'static str, outcome: &Result<Answer, Refused>, took: Duration) {
-    let result = match outcome {
-        Ok(_) => "answered",
-        Err(why) => why.label(),
-    };
+pub(crate) fn count_forward(verb: &'static str, error: Option<Refused>, took: Duration) {
+    let result = error.map_or("answered", Refused::label);
     counter!(FORWARDED, "verb" => verb, "result" => result).increment(1);
     histogram!(FORWARD_SECONDS, "verb" => verb).record(took);
 }

@@ -1,6 +1,6 @@
 //! Values that the fleet tells: what is known of devices, and why something was not done.
 //!
-//! They also travel between nodes ([`crate::remote`]), so a variant or field is only ever added at the end.
+//! They also travel between nodes ([`crate::rpc`]), so a variant or field is only ever added at the end.
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use umbel_storage::PeerError;
 
 use crate::{
     feed::FleetEventKind,
-    remote::{Answer, Verb},
+    rpc::{FleetRequest, FleetResponse},
 };
 
 /// A future without a name, for the calls that are rare enough to pay for a box.
@@ -80,11 +80,11 @@ pub trait Peers: Send + Sync + 'static {
     fn ask(
         &self,
         node: NodeId,
-        verb: &Verb,
+        request: &FleetRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Answer, PeerError>>;
+    ) -> BoxFuture<'static, Result<FleetResponse, PeerError>>;
     /// Tells another node something that may be lost.
-    fn tell(&self, node: NodeId, verb: &Verb) -> Result<(), PeerError>;
+    fn tell(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError>;
 }
 
 /// The peers of a node that has none.
@@ -95,13 +95,13 @@ impl Peers for NoPeers {
     fn ask(
         &self,
         node: NodeId,
-        _: &Verb,
+        _: &FleetRequest,
         _: Duration,
-    ) -> BoxFuture<'static, Result<Answer, PeerError>> {
+    ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
         Box::pin(std::future::ready(Err(PeerError::NotConnected(node))))
     }
 
-    fn tell(&self, node: NodeId, _: &Verb) -> Result<(), PeerError> {
+    fn tell(&self, node: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
         Err(PeerError::NotConnected(node))
     }
 }

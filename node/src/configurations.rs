@@ -37,11 +37,7 @@ pub(crate) fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOn
                 }
             }
         };
-        tokio::join!(
-            following,
-            fleet.look_after_configurations(),
-            fleet.reindex()
-        );
+        let _tasks = [fleet.spawn_configuration_delivery(), fleet.spawn_reindex()]; following.await;
     }))
 }
 

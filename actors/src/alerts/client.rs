@@ -2,20 +2,16 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use umbel_core::{
-    alert::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe},
-    cluster::Release,
-};
+use umbel_core::alert::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe};
 
-use super::{FleetRouter, odd};
-use crate::{
-    fleet::alerts::HOME,
-    model::Refused,
-    remote::{
-        Answer, Verb,
-        alerts::{AlertPage, Ask, Told},
+use super::{
+    owner::HOME,
+    rpc::{
+        AcknowledgeAlert, AlertPage, ListAlerts, ListDeliveries, RecordDelivery, SurveyDevices,
+        TrackDevices,
     },
 };
+use crate::{model::Refused, router::FleetRouter};
 
 /// The alerts of the whole cluster. Cheap to clone.
 #[derive(Clone)]
@@ -24,9 +20,7 @@ pub struct AlertStore(FleetRouter);
 impl FleetRouter {
     /// There are none before every member of the cluster knows them.
     pub fn alerts(&self) -> Result<AlertStore, Refused> {
-        if self.0.nodes.oldest_release() < Release::V0_2 {
-            return Err(Refused::Unavailable);
-        }
+        self.0.require::<ListAlerts>()?;
         Ok(AlertStore(self.clone()))
     }
 }
@@ -34,20 +28,17 @@ impl FleetRouter {
 impl AlertStore {
     /// Some alerts.
     pub async fn list(&self, listing: Listing) -> Result<AlertPage, Refused> {
-        let Told::Alerts(page) = self.ask(Ask::List(listing)).await? else {
-            return Err(Refused::Unknown);
-        };
-        Ok(page)
+        self.0.0.call(ListAlerts { listing }).await
     }
 
     /// Some deliveries, the newest first.
     pub async fn deliveries(&self, listing: Listing) -> Result<Vec<Delivery>, Refused> {
-        self.ask_deliveries(Ask::Deliveries(listing)).await
+        self.0.0.call(ListDeliveries { listing }).await
     }
 
     /// Enters a delivery that has ended into the log, and gives it back with its number.
     pub async fn record(&self, delivery: Delivery) -> Result<Delivery, Refused> {
-        let mut recorded = self.ask_deliveries(Ask::Record(delivery)).await?;
+        let mut recorded = self.0.0.call(RecordDelivery { delivery }).await?;
         recorded.pop().ok_or(Refused::Unknown)
     }
 
@@ -58,11 +49,7 @@ impl AlertStore {
         by: String,
         comment: Option<String>,
     ) -> Result<Result<Box<Alert>, NotAcknowledged>, Refused> {
-        let Told::Acknowledged(done) = self.ask(Ask::Acknowledge { alert, by, comment }).await?
-        else {
-            return Err(Refused::Unknown);
-        };
-        Ok(done)
+        self.0.0.call(AcknowledgeAlert { alert, by, comment }).await
     }
 
     /// Whether this node evaluates rules: the owner of the first shard does.
@@ -82,48 +69,28 @@ impl AlertStore {
         probe: &Probe,
         tracked: &BTreeSet<String>,
     ) -> Result<(Groups, usize), Refused> {
-        let can_track = self.0.0.nodes.oldest_release() >= Release::V0_3;
-        let ask = |shards| {
-            Verb::Alerts(Box::new(if can_track {
-                Ask::Track(shards, probe.clone(), tracked.clone())
-            } else {
-                Ask::Survey(shards, probe.clone())
-            }))
-        };
-        let (answers, missing) = self.0.0.gather(ask).await?;
-        let mut groups = Groups {
-            tracked: can_track.then(|| Arc::new(tracked.clone())),
-            ..Groups::default()
-        };
-        for answer in answers {
-            groups += match told(answer)? {
-                Told::Groups(some) => some,
-                Told::Tracked(some, named) => Groups { named, ..some },
-                Told::Alerts(_) | Told::Deliveries(_) | Told::Acknowledged(_) => {
-                    return Err(Refused::Unknown);
-                },
+        let (inner, mut groups) = (&self.0.0, Groups::default());
+        if !inner.supports::<TrackDevices>() {
+            let request = |shards| SurveyDevices {
+                shards,
+                probe: probe.clone(),
             };
+            let (parts, missing) = inner.gather(request).await?;
+            for part in parts {
+                groups += part;
+            }
+            return Ok((groups, missing.len()));
+        }
+        let request = |shards| TrackDevices {
+            shards,
+            probe: probe.clone(),
+            tracked: tracked.clone(),
+        };
+        let (parts, missing) = inner.gather(request).await?;
+        groups.tracked = Some(Arc::new(tracked.clone()));
+        for (part, named) in parts {
+            groups += Groups { named, ..part };
         }
         Ok((groups, missing.len()))
-    }
-
-    async fn ask_deliveries(&self, ask: Ask) -> Result<Vec<Delivery>, Refused> {
-        let Told::Deliveries(deliveries) = self.ask(ask).await? else {
-            return Err(Refused::Unknown);
-        };
-        Ok(deliveries)
-    }
-
-    async fn ask(&self, ask: Ask) -> Result<Told, Refused> {
-        let home = self.0.local().numbered(HOME).ok_or(Refused::Unavailable)?;
-        told(self.0.0.route(&home, Verb::Alerts(Box::new(ask))).await?)
-    }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Alerts(told) = answer {
-        Ok(*told)
-    } else {
-        Err(odd(&"alerts", &answer))
     }
 }

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use umbel_core::{
     alert::{Alerts, Groups, History, Key, Probe, Row, Verdict},
     device::{DeviceRecord, Kind, Known},
-    ids::{DeviceId, ShardId, Term},
+    ids::{DeviceId, ShardId},
     index::Tally,
     query::Field,
 };
@@ -15,13 +15,7 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::{LocalFleet, query};
-use crate::{
-    bookkeeping::alerts::HeldAlerts,
-    model::Refused,
-    remote::alerts::{AlertPage, Ask, Told},
-    shard::Shard,
-};
+use crate::{fleet::LocalFleet, model::Refused, search::query, shard::Shard};
 
 /// The shard whose owner evaluates rules and sends notifications.
 pub(crate) const HOME: ShardId = ShardId(0);
@@ -31,108 +25,35 @@ const FORMAT: u8 = 1;
 const ROWS: usize = 256;
 /// Rows that are committed together. An alert weighs 32 KiB at most, and a command may weigh 4 MiB.
 const WRITES_MAX: usize = 100;
-/// No row has this key.
-const BARRIER: &[u8] = b"-";
 
-/// The shard whose owner has to answer; none for what many may answer.
-pub(super) fn subject(fleet: &LocalFleet, ask: &Ask) -> Option<Arc<Shard>> {
-    fleet
-        .numbered(HOME)
-        .filter(|_| !matches!(ask, Ask::Survey(..) | Ask::Track(..)))
-}
-
-pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Box<Told>, Refused> {
-    let now = fleet.common.clock.shared();
-    let told = match ask {
-        Ask::Survey(shards, probe) => survey(fleet, &shards, probe, Groups::default())
-            .await
-            .map(Told::Groups),
-        Ask::Track(shards, probe, tracked) => {
-            let surveyed = survey(fleet, &shards, probe, Groups::tracking(tracked.into())).await;
-            surveyed.map(|mut groups| {
-                let named = std::mem::take(&mut groups.named);
-                Told::Tracked(groups, named)
-            })
-        },
-        Ask::List(listing) => {
-            let page = fleet.with_alerts(|alerts| {
-                let problems = alerts.problems();
-                let problems = problems.map(|(rule, why)| (rule.clone(), why.to_owned()));
-                AlertPage {
-                    alerts: alerts.list(&listing),
-                    evaluated_at: alerts.evaluated_at(listing.name.as_ref()),
-                    problems: problems.collect(),
-                }
-            });
-            page.await.map(Told::Alerts)
-        },
-        Ask::Deliveries(listing) => {
-            let page = fleet.with_alerts(|alerts| alerts.deliveries(&listing));
-            page.await.map(Told::Deliveries)
-        },
-        Ask::Acknowledge { alert, by, comment } => {
-            let done = fleet.with_alerts(|alerts| {
-                let alert = alerts.acknowledge(alert, (&by, comment.as_deref()), now);
-                alert.cloned().map(Box::new)
-            });
-            done.await.map(Told::Acknowledged)
-        },
-        Ask::Record(delivery) => {
-            let recorded = fleet.with_alerts(|alerts| vec![alerts.record(delivery).clone()]);
-            recorded.await.map(Told::Deliveries)
-        },
-    };
-    told.map(Box::new)
-}
+/// The stored alerts, and what the evaluations of this term have added. `None` before the first read and after a failed commit.
+pub(crate) type AlertCache = Option<Alerts>;
 
 impl LocalFleet {
     /// Reads or changes the alerts, if this node owns them. What comes back was committed.
-    pub(crate) async fn with_alerts<T>(
+    pub(super) async fn with_alerts<T>(
         &self,
         change: impl FnOnce(&mut Alerts) -> T,
     ) -> Result<T, Refused> {
         let shard = self.numbered(HOME).ok_or(Refused::NotOwner)?;
-        let mut held = shard.alerts.lock().await;
-        let term = shard.term()?;
+        let mut writer = shard.alerts.lock(&shard).await?;
         // Taken out, so that whatever ends this early leaves nothing in memory that is not stored.
-        let mut alerts = match held.alerts.take() {
-            Some((read_in, alerts)) if read_in == term => alerts,
-            Some(_) | None => load(&shard, term, &mut held).await?,
+        let mut alerts = match writer.cache().take() {
+            Some(alerts) => alerts,
+            None => load(&shard)?,
         };
         let outcome = change(&mut alerts);
         let writes = alerts.take_changes().into_iter().map(write);
         for some in writes.collect::<Result<Vec<_>, _>>()?.chunks(WRITES_MAX) {
-            commit(&shard, term, some.to_vec(), &mut held).await?;
+            writer.commit(some.to_vec()).await?;
         }
-        held.alerts = Some((term, alerts));
-        shard.still(term)?;
+        *writer.cache() = Some(alerts);
+        writer.ensure_term()?;
         Ok(outcome)
     }
 }
 
-async fn commit(
-    shard: &Shard,
-    term: Term,
-    writes: Vec<Write>,
-    held: &mut HeldAlerts,
-) -> Result<(), Refused> {
-    let was_in_doubt = std::mem::replace(&mut held.is_in_doubt, true);
-    let committed = shard.common.ledger.propose(shard.id, term, writes).await;
-    let committed = committed.map_err(Refused::from);
-    held.is_in_doubt = committed.is_err_and(|why| was_in_doubt || why == Refused::Unknown);
-    committed
-}
-
-async fn load(shard: &Shard, term: Term, held: &mut HeldAlerts) -> Result<Alerts, Refused> {
-    if held.is_in_doubt {
-        commit(
-            shard,
-            term,
-            vec![Write::delete(Table::Alert, BARRIER)],
-            held,
-        )
-        .await?;
-    }
+fn load(shard: &Shard) -> Result<Alerts, Refused> {
     let (stored, mut rows, mut after) = (shard.rows(), Vec::new(), None::<Vec<u8>>);
     loop {
         let pairs = stored.scan(Table::Alert, &[], after.as_deref(), ROWS)?;
@@ -162,7 +83,7 @@ pub(crate) fn write((key, row): (Key, Option<Row>)) -> Result<Write, Refused> {
     Ok(Write::put(Table::Alert, key, value))
 }
 
-async fn survey(
+pub(super) async fn survey(
     fleet: &LocalFleet,
     shards: &[ShardId],
     probe: Probe,
@@ -193,13 +114,17 @@ fn survey_shard(
     let tracked = groups.tracked.clone();
     let by_value = |device: &DeviceId, was_online| {
         probe.concern.metric().map_or(Verdict::Fine, |metric| {
-            let latest = shard.latest.read().last_arrival(device, metric);
+            let table = shard.latest.read();
+            let latest = table.last_arrival(device, metric);
+            // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
+            let is_new = latest.is_none() && table.was_deleted(device);
             // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
             // including a device whose value the previous owner had.
-            let is_tracked = tracked.as_ref().map_or_else(
-                || latest.is_some() || (was_online && listened < probe.concern.window()),
-                |all| all.contains(device.as_str()),
-            );
+            let is_tracked = !is_new
+                && tracked.as_ref().map_or_else(
+                    || latest.is_some() || (was_online && listened < probe.concern.window()),
+                    |all| all.contains(device.as_str()),
+                );
             probe.concern.judge_latest(
                 latest,
                 History {

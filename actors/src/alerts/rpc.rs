@@ -6,47 +6,43 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     alert::{Alert, Delivery, Groups, Listing, Named, NotAcknowledged, Probe},
     catalog::Name,
-    ids::ShardId,
+    ids::{NodeId, ShardId},
     time::Timestamp,
 };
 
-/// A question: surveys are for any owner, the others for the owner of the first shard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Count the devices of these shards for a rule.
-    Survey(Vec<ShardId>, Probe),
-    /// Some alerts.
-    List(Listing),
-    /// Some deliveries.
-    Deliveries(Listing),
-    /// Somebody sees to an alert. Twice is once.
-    Acknowledge {
-        /// Which.
-        alert: u64,
-        /// Who.
-        by: String,
-        /// What they say.
-        comment: Option<String>,
-    },
-    /// Enter the test of a channel into the log of deliveries.
-    Record(Delivery),
-    /// Like [`Ask::Survey`], with the devices of the open alerts. Since release 0.3.
-    Track(Vec<ShardId>, Probe, BTreeSet<String>),
+use super::owner::{self, HOME};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum AlertRequest -> AlertResponse {
+        Survey(SurveyDevices) since V0_2,
+        List(ListAlerts) since V0_2,
+        Deliveries(ListDeliveries) since V0_2,
+        Acknowledge(AcknowledgeAlert) since V0_2,
+        Record(RecordDelivery) since V0_2,
+        Track(TrackDevices) since V0_3,
+    }
 }
 
-/// An answer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Told {
-    /// Counts by group.
-    Groups(Groups),
-    /// Alerts.
-    Alerts(AlertPage),
-    /// Deliveries.
-    Deliveries(Vec<Delivery>),
-    /// The alert as it is now.
-    Acknowledged(Result<Box<Alert>, NotAcknowledged>),
-    /// Counts and devices by group.
-    Tracked(Groups, Named),
+responses! {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum AlertResponse {
+        /// Counts by group.
+        Groups(Groups),
+        /// Alerts.
+        Alerts(AlertPage),
+        /// Deliveries.
+        Deliveries(Vec<Delivery>),
+        /// The alert as it is now.
+        Acknowledged(Result<Box<Alert>, NotAcknowledged>),
+        /// Counts and devices by group.
+        Tracked((Groups, Named)),
+    }
 }
 
 /// Some alerts, and how far they can be trusted.
@@ -58,4 +54,137 @@ pub struct AlertPage {
     pub evaluated_at: Option<Timestamp>,
     /// Rules whose last evaluation could not see everything, and why.
     pub problems: Vec<(Name, String)>,
+}
+
+/// Count the devices of these shards for a rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SurveyDevices {
+    pub shards: Vec<ShardId>,
+    pub probe: Probe,
+}
+
+impl Rpc for SurveyDevices {
+    type Reply = Groups;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::survey(fleet, &self.shards, self.probe, Groups::default()).await
+    }
+}
+
+/// Some alerts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListAlerts {
+    pub listing: Listing,
+}
+
+impl Rpc for ListAlerts {
+    type Reply = AlertPage;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let page = fleet.with_alerts(|alerts| {
+            let problems = alerts.problems();
+            let problems = problems.map(|(rule, why)| (rule.clone(), why.to_owned()));
+            AlertPage {
+                alerts: alerts.list(&self.listing),
+                evaluated_at: alerts.evaluated_at(self.listing.name.as_ref()),
+                problems: problems.collect(),
+            }
+        });
+        page.await
+    }
+}
+
+/// Some deliveries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListDeliveries {
+    pub listing: Listing,
+}
+
+impl Rpc for ListDeliveries {
+    type Reply = Vec<Delivery>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet
+            .with_alerts(|alerts| alerts.deliveries(&self.listing))
+            .await
+    }
+}
+
+/// Somebody sees to an alert. Twice is once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcknowledgeAlert {
+    /// Which.
+    pub alert: u64,
+    /// Who.
+    pub by: String,
+    /// What they say.
+    pub comment: Option<String>,
+}
+
+impl Rpc for AcknowledgeAlert {
+    type Reply = Result<Box<Alert>, NotAcknowledged>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let now = fleet.common.clock.shared();
+        let done = fleet.with_alerts(|alerts| {
+            let alert = alerts.acknowledge(self.alert, (&self.by, self.comment.as_deref()), now);
+            alert.cloned().map(Box::new)
+        });
+        done.await
+    }
+}
+
+/// Enter the test of a channel into the log of deliveries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordDelivery {
+    pub delivery: Delivery,
+}
+
+impl Rpc for RecordDelivery {
+    type Reply = Vec<Delivery>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet
+            .with_alerts(|alerts| vec![alerts.record(self.delivery).clone()])
+            .await
+    }
+}
+
+/// Like [`SurveyDevices`], with the devices of the open alerts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackDevices {
+    pub shards: Vec<ShardId>,
+    pub probe: Probe,
+    pub tracked: BTreeSet<String>,
+}
+
+impl Rpc for TrackDevices {
+    type Reply = (Groups, Named);
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let groups = Groups::tracking(self.tracked.into());
+        let mut groups = owner::survey(fleet, &self.shards, self.probe, groups).await?;
+        let named = std::mem::take(&mut groups.named);
+        Ok((groups, named))
+    }
 }

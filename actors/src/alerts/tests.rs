@@ -14,13 +14,16 @@ use umbel_core::{
 };
 use umbel_storage::table::Operation;
 
-use super::{World, device, quick, wire::hex};
-use crate::{
-    fleet::alerts::write,
-    remote::{
-        Answer, Verb,
-        alerts::{AlertPage, Ask, Told},
+use super::{
+    owner::write,
+    rpc::{
+        AcknowledgeAlert, AlertPage, AlertRequest, AlertResponse, ListAlerts, ListDeliveries,
+        RecordDelivery, SurveyDevices, TrackDevices,
     },
+};
+use crate::{
+    rpc::{FleetRequest, FleetResponse},
+    tests::{World, device, quick, wire_format::hex},
 };
 
 const NOW: Timestamp = Timestamp::from_millis(5);
@@ -95,27 +98,36 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
     ];
     let surveys = concerns.map(|concern| {
         let (among, by) = (Some(query.clone()), Some("site".to_owned()));
-        Ask::Survey(vec![ShardId(4)], Probe { among, by, concern })
+        AlertRequest::Survey(SurveyDevices {
+            shards: vec![ShardId(4)],
+            probe: Probe { among, by, concern },
+        })
     });
     let deliveries = alerts().deliveries(&listing());
     let asks = surveys.into_iter().chain([
-        Ask::List(Listing {
-            states: vec![State::Silenced],
-            after: Some((true, 7)),
-            ..listing()
+        AlertRequest::List(ListAlerts {
+            listing: Listing {
+                states: vec![State::Silenced],
+                after: Some((true, 7)),
+                ..listing()
+            },
         }),
-        Ask::Deliveries(Listing {
-            alert: Some(1),
-            name: Some(name("c")),
-            within: Some(query),
-            ..listing()
+        AlertRequest::Deliveries(ListDeliveries {
+            listing: Listing {
+                alert: Some(1),
+                name: Some(name("c")),
+                within: Some(query),
+                ..listing()
+            },
         }),
-        Ask::Acknowledge {
+        AlertRequest::Acknowledge(AcknowledgeAlert {
             alert: 1,
             by: "a".to_owned(),
             comment: None,
-        },
-        Ask::Record(deliveries[0].clone()),
+        }),
+        AlertRequest::Record(RecordDelivery {
+            delivery: deliveries[0].clone(),
+        }),
     ]);
     let mut groups = Groups::default();
     let examples = vec!["e".to_owned()];
@@ -130,18 +142,18 @@ fn questions_and_answers_about_alerts_keep_their_bytes() {
         },
     );
     let tolds = [
-        Told::Groups(groups),
-        Told::Alerts(AlertPage {
+        AlertResponse::Groups(groups),
+        AlertResponse::Alerts(AlertPage {
             alerts: Vec::new(),
             evaluated_at: Some(NOW),
             problems: vec![(name("r"), "p".to_owned())],
         }),
-        Told::Deliveries(Vec::new()),
-        Told::Acknowledged(Err(NotAcknowledged::Resolved)),
+        AlertResponse::Deliveries(Vec::new()),
+        AlertResponse::Acknowledged(Err(NotAcknowledged::Resolved)),
     ];
-    let said = asks.map(|ask| hex(&Verb::Alerts(Box::new(ask))));
+    let said = asks.map(|ask| hex(&FleetRequest::Alerts(Box::new(ask))));
     let said = said
-        .chain(tolds.map(|told| hex(&Answer::Alerts(Box::new(told)))))
+        .chain(tolds.map(|told| hex(&FleetResponse::Alerts(Box::new(told)))))
         .collect::<Vec<_>>();
     assert_eq!(said, MESSAGES, "{said:#?}");
 }
@@ -159,17 +171,21 @@ fn the_tracked_devices_of_release_0_3_keep_their_bytes() {
         by: None,
         concern: Concern::Offline,
     };
-    let ask = Ask::Track(vec![ShardId(4)], probe, ["d".to_owned()].into());
+    let ask = AlertRequest::Track(TrackDevices {
+        shards: vec![ShardId(4)],
+        probe,
+        tracked: ["d".to_owned()].into(),
+    });
     let named = r#"{"groups":{"g":{"a":"Affected","b":"Recovering","c":"NoData"}},"newcomers":2}"#;
-    let told = Told::Tracked(
+    let told = AlertResponse::Tracked((
         Groups::default(),
         serde_json::from_str(named).expect("named devices"),
-    );
+    ));
     assert_eq!(
         [
             format!("{} {}", hex(&write.key), hex(&value)),
-            hex(&Verb::Alerts(Box::new(ask))),
-            hex(&Answer::Alerts(Box::new(told))),
+            hex(&FleetRequest::Alerts(Box::new(ask))),
+            hex(&FleetResponse::Alerts(Box::new(told))),
         ],
         [
             "096d0000000000000001 12010301020161000162010501016101070209",

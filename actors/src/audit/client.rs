@@ -1,30 +1,27 @@
 //! The audit log of the cluster: written to whichever shard has an owner, read from all.
 
-use std::sync::atomic::Ordering;
+use std::{cmp::Reverse, sync::atomic::Ordering};
 
-use umbel_core::{
-    audit::{Entry, Filter, Stamp},
-    cluster::Release,
+use umbel_core::audit::{Entry, Filter, Stamp};
+
+use super::{
+    owner::ENTRIES_MAX,
+    rpc::{AppendAudit, ListAudit},
 };
-
-use super::{FleetRouter, odd, route::Way};
 use crate::{
-    fleet::audit::ENTRIES_MAX,
     model::{AuditPage, EntryPage, Refused},
-    remote::{Answer, Look, Verb},
+    router::FleetRouter,
+    rpc::{pagination::trim_page, route::Way},
 };
 
 impl FleetRouter {
     /// Whether every member of the cluster can read the audit log. Until then there is none.
     pub fn has_audit_log(&self) -> bool {
-        self.0.nodes.oldest_release() >= Release::V0_2
+        self.0.supports::<AppendAudit>()
     }
 
     /// Makes entries durable. An entry whose outcome is not known may be noted again, and is then shown once.
     pub async fn note(&self, entries: Vec<Entry>) -> Result<(), Refused> {
-        if !self.has_audit_log() {
-            return Err(Refused::Unavailable);
-        }
         let inner = &self.0;
         let shards = &inner.fleet.shards;
         let turn = inner.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
@@ -33,16 +30,11 @@ impl FleetRouter {
         // An entry belongs nowhere: it need not wait for an owner while another shard has one.
         let served = all.clone().find(|shard| inner.way(shard) != Way::Nowhere);
         let shard = served.or_else(|| all.next()).ok_or(Refused::Unavailable)?;
-        let verb = Verb::Note {
+        let request = AppendAudit {
             shard: shard.id,
             entries,
         };
-        let answer = inner.route(shard, verb).await?;
-        if answer == Answer::Done {
-            Ok(())
-        } else {
-            Err(odd(&"audit log", &answer))
-        }
+        inner.call(request).await
     }
 
     /// Entries of the whole cluster, the latest first, and the shards that nobody could read.
@@ -54,30 +46,21 @@ impl FleetRouter {
     ) -> Result<AuditPage, Refused> {
         let inner = &self.0;
         if !self.has_audit_log() {
-            let missing = inner.fleet.shards.iter().map(|shard| shard.id);
             return Ok(AuditPage {
-                missing: missing.collect(),
+                missing: inner.fleet.shard_ids(),
                 ..AuditPage::default()
             });
         }
         let limit = limit.clamp(1, ENTRIES_MAX);
-        let ask = |shards| {
-            Verb::Entries(Box::new(Look {
+        let request = |shards| {
+            Box::new(ListAudit {
                 shards,
                 filter: filter.clone(),
                 before,
                 limit: u32::try_from(limit).unwrap_or(u32::MAX),
-            }))
+            })
         };
-        let (answers, missing) = inner.gather(ask).await?;
-        let mut pages = Vec::with_capacity(answers.len());
-        for answer in answers {
-            if let Answer::Entries(page) = answer {
-                pages.push(page);
-            } else {
-                return Err(odd(&"audit log", &answer));
-            }
-        }
+        let (pages, missing) = inner.gather(request).await?;
         let EntryPage { entries, next } = merge(pages, limit);
         Ok(AuditPage {
             entries,
@@ -89,17 +72,17 @@ impl FleetRouter {
 
 /// Pages of several owners as one. What is older than the end of the shortest look is on the next page.
 fn merge(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
-    let looked = pages.iter().filter_map(|page| page.next).max();
+    let cursors: Vec<_> = pages.iter().filter_map(|page| page.next).collect();
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
-    if let Some(looked) = looked {
-        entries.retain(|entry| entry.stamp >= looked);
-    }
-    entries.sort_by_key(|entry| std::cmp::Reverse((entry.stamp, entry.count)));
+    // A retried entry can be in two shards. The copy with the highest count is the latest.
+    entries.sort_by_key(|entry| Reverse((entry.stamp, entry.count)));
     entries.dedup_by_key(|entry| entry.stamp);
-    let mut next = looked;
-    if entries.len() > limit {
-        entries.truncate(limit);
-        next = entries.last().map(|entry| entry.stamp);
-    }
+    let next = trim_page(
+        &mut entries,
+        cursors,
+        limit,
+        |entry| entry.stamp,
+        |a, b| b.cmp(a),
+    );
     EntryPage { entries, next }
 }

@@ -11,10 +11,9 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::LocalFleet;
 use crate::{
+    fleet::LocalFleet,
     model::{EntryPage, Refused},
-    remote::Look,
     shard::Shard,
 };
 
@@ -41,22 +40,6 @@ impl LocalFleet {
         let rows = entries.iter().map(row).collect::<Result<_, Refused>>()?;
         let noted = self.common.ledger.propose(shard.id, term, rows).await;
         Ok(noted?)
-    }
-
-    /// Entries of some shards of this node, the latest first.
-    pub(crate) async fn entries_of(&self, look: Look) -> Result<EntryPage, Refused> {
-        let shards = self.owned(&look.shards)?;
-        let read = move || {
-            let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
-            let page = page(&shards, &look.filter, look.before, look.limit as usize)?;
-            for (shard, term) in shards.iter().zip(terms) {
-                shard.still(term?)?;
-            }
-            Ok(page)
-        };
-        tokio::task::spawn_blocking(read)
-            .await
-            .unwrap_or(Err(Refused::Stopping))
     }
 }
 
@@ -86,7 +69,7 @@ impl Source<'_> {
     }
 }
 
-fn page(
+pub(super) fn page(
     shards: &[Arc<Shard>],
     filter: &Filter,
     before: Option<Stamp>,

@@ -10,11 +10,15 @@ use umbel_core::{
 };
 use umbel_storage::{ledger::Ledger as _, table::Table};
 
-use super::{
-    super::{eventually, wire},
-    net::{Net, SHARDS},
+use crate::{
+    AuditPage, Refused,
+    ports::Clock as _,
+    tests::{
+        eventually,
+        router::net::{Net, SHARDS},
+        wire_format,
+    },
 };
-use crate::{AuditPage, Refused, ports::Clock as _};
 
 fn entry(net: &Net, number: u64) -> Entry {
     let stamp = Stamp {
@@ -30,7 +34,7 @@ fn entry(net: &Net, number: u64) -> Entry {
             "bob"
         }
         .to_owned(),
-        ..wire::entry()
+        ..wire_format::entry()
     }
 }
 
@@ -165,7 +169,7 @@ async fn entries_are_removed_after_their_time_and_no_others() {
 async fn the_bytes_of_an_entry_are_fixed() {
     let net = Net::new(1).await;
     net.router(1)
-        .note(vec![wire::entry()])
+        .note(vec![wire_format::entry()])
         .await
         .expect("durable");
     let rows = net.ledger.scan(ShardId(0), Table::Audit, &[], None, 1);

@@ -24,7 +24,7 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use crate::{model::Refused, records::Rows, remote::RequestId};
+use crate::{model::Refused, records::Rows, rpc::RequestId};
 
 /// How long a command is remembered. A gateway gives a command up after two seconds; what it sent last may wait in
 /// queues for as long again. Five times the first is ample, and costs a busy shard (1,000 commands of other nodes a

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use super::incarnations::NO_LIFE;
-use crate::remote::Digest;
+use crate::gateway::digest::Digest;
 
 /// The clients of one life of a gateway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

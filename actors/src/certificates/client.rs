@@ -1,29 +1,30 @@
 //! What the cluster knows of certificates: each is a row in the shard of its id, and its device's shard names it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use umbel_core::{
     certificate::{ByAge, Certificate, CertificateId, Expect, Filter, Month},
-    cluster::Release,
-    ids::{DeviceId, ShardId},
+    ids::DeviceId,
     time::Timestamp,
 };
 
-use super::{FleetRouter, odd};
-use crate::{
-    fleet::certificates::CERTIFICATES_MAX,
-    model::{CertificateError, CertificatePage, Refused},
-    remote::{
-        Answer, Verb,
-        certificates::{Ask, Told},
+use super::{
+    owner::CERTIFICATES_MAX,
+    rpc::{
+        AssignCertificate, CountExpiries, DeleteCertificate, GetCertificate, ListCertificates,
+        ListCertificatesByAge, ListDeviceCertificates, PutCertificate, RecordCertificateUses,
     },
-    shard::Shard,
+};
+use crate::{
+    model::{CertificateError, CertificatePage, Refused},
+    router::FleetRouter,
+    rpc::client::items_of,
 };
 
 impl FleetRouter {
     /// Whether every member of the cluster knows certificates as things of their own. Until then nothing is known of them.
     pub fn has_certificates(&self) -> bool {
-        self.0.nodes.oldest_release() >= Release::V0_2
+        self.0.supports::<GetCertificate>()
     }
 
     /// What is known of a certificate. One that nobody spoke of may be good all the same.
@@ -31,12 +32,7 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(None);
         }
-        let shard = self.0.fleet.shard_of(id);
-        let told = self.ask_about(&shard, Ask::Get(*id)).await?;
-        let Told::Found(found) = told else {
-            return Err(strange());
-        };
-        Ok(found)
+        self.0.call(GetCertificate { id: *id }).await
     }
 
     /// Has this be known of a certificate from now on, if what is known is what is expected. The same again changes nothing.
@@ -45,26 +41,17 @@ impl FleetRouter {
         certificate: Certificate,
         expect: Expect,
     ) -> Result<Certificate, CertificateError> {
-        self.check()?;
         let (id, mut is_followed) = (certificate.id, false);
         if let Some(device) = certificate.device.clone() {
             // First, so that whoever revokes what a device has misses none.
-            let shard = Arc::clone(self.0.fleet.shard(&device.clone().into()));
-            let told = self.ask_about(&shard, Ask::Assign { device, id }).await?;
-            is_followed = told == Told::Followed;
-            if told != Told::Assigned && !is_followed {
-                return Err(strange().into());
-            }
+            let assignment = self.0.call(AssignCertificate { device, id }).await?;
+            is_followed = assignment.has_linked_sites;
         }
-        let shard = self.0.fleet.shard_of(&id);
-        let ask = Ask::Keep {
+        let request = PutCertificate {
             certificate,
             expect,
         };
-        let Told::Kept(kept) = self.ask_about(&shard, ask).await? else {
-            return Err(strange().into());
-        };
-        let kept = kept?;
+        let kept = self.0.call(request).await??;
         Box::pin(self.sites()?.certificate_changed(&kept, is_followed)).await?;
         Ok(kept)
     }
@@ -75,12 +62,8 @@ impl FleetRouter {
         id: &CertificateId,
         expect: Expect,
     ) -> Result<Option<Certificate>, CertificateError> {
-        self.check()?;
-        let shard = self.0.fleet.shard_of(id);
-        let ask = Ask::Forget { id: *id, expect };
-        let Told::Forgotten(forgotten) = self.ask_about(&shard, ask).await? else {
-            return Err(strange().into());
-        };
+        let request = DeleteCertificate { id: *id, expect };
+        let forgotten = self.0.call(request).await?;
         Ok(forgotten?)
     }
 
@@ -89,10 +72,13 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(Vec::new());
         }
-        let shard = Arc::clone(self.0.fleet.shard(&device.clone().into()));
-        let Told::Ids(ids) = self.ask_about(&shard, Ask::Of(device.clone())).await? else {
-            return Err(strange());
-        };
+let request = ListDeviceCertificates {
+                device: device.clone(),
+            };
+        let ids = self
+            .0
+            .call(request)
+            .await?;
         let mut found = Vec::with_capacity(ids.len());
         for id in ids {
             let certificate = self.certificate(&id).await?;
@@ -122,16 +108,13 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(page);
         }
-        let ask = |shards| Ask::Find {
+        let request = |shards| ListCertificates {
             shards,
             filter: filter.clone(),
             after,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
-        for told in self.ask_all(ask).await? {
-            let Told::Page(some) = told else {
-                return Err(strange());
-            };
+        for some in self.0.scatter(request).await? {
             page.next = page.next.into_iter().chain(some.next).min();
             page.certificates.extend(some.certificates);
         }
@@ -149,11 +132,12 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(page);
         }
-        let ask = |shards| Ask::ByAge(shards, filter.clone(), order);
-        for told in self.ask_all(ask).await? {
-            let Told::Page(some) = told else {
-                return Err(strange());
-            };
+        let request = |shards| ListCertificatesByAge {
+            shards,
+            filter: filter.clone(),
+            order,
+        };
+        for some in self.0.scatter(request).await? {
             order.merge(&mut page, some.certificates);
         }
         Ok(page)
@@ -165,14 +149,11 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(ends);
         }
-        let ask = |shards| Ask::Ends {
+        let request = |shards| CountExpiries {
             shards,
             filter: filter.clone(),
         };
-        for told in self.ask_all(ask).await? {
-            let Told::Ends(some) = told else {
-                return Err(strange());
-            };
+        for some in self.0.scatter(request).await? {
             for (month, count) in some {
                 *ends.entry(month).or_default() += count;
             }
@@ -186,63 +167,12 @@ impl FleetRouter {
         &self,
         uses: &[(CertificateId, Timestamp)],
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
-        self.check()?;
         let uses = uses.iter();
         let uses = uses.map(|(id, at)| (self.0.fleet.shard_of(id).id, (*id, *at)));
         let uses: Vec<_> = uses.collect();
-        let mut replaced = Vec::new();
-        for told in self.tell_all(&uses, Ask::Used).await? {
-            let Told::Noted(some) = told else {
-                return Err(strange());
-            };
-            replaced.extend(some);
-        }
-        Ok(replaced)
-    }
-
-    /// Tells each owner what is about its shards.
-    pub(super) async fn tell_all<T: Clone>(
-        &self,
-        all: &[(ShardId, T)],
-        tell: impl Fn(Vec<T>) -> Ask,
-    ) -> Result<Vec<Told>, Refused> {
-        let ask = |shards: Vec<ShardId>| {
-            let theirs = all.iter().filter(|(shard, _)| shards.contains(shard));
-            tell(theirs.map(|(_, one)| one.clone()).collect())
+        let request = |shards: Vec<_>| RecordCertificateUses {
+            uses: items_of(&uses, &shards),
         };
-        self.ask_all(ask).await
+        Ok(self.0.scatter(request).await?.concat())
     }
-
-    fn check(&self) -> Result<(), Refused> {
-        if self.has_certificates() {
-            Ok(())
-        } else {
-            Err(Refused::Unavailable)
-        }
-    }
-
-    async fn ask_about(&self, shard: &Arc<Shard>, ask: Ask) -> Result<Told, Refused> {
-        let verb = Verb::Certificates(Box::new(ask));
-        told(self.0.route(shard, verb).await?)
-    }
-
-    async fn ask_all(&self, ask: impl Fn(Vec<ShardId>) -> Ask) -> Result<Vec<Told>, Refused> {
-        let verb = |shards| Verb::Certificates(Box::new(ask(shards)));
-        let answers = self.0.scatter(verb).await?;
-        answers.into_iter().map(told).collect()
-    }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Certificates(told) = answer {
-        Ok(*told)
-    } else {
-        Err(odd(&"certificates", &answer))
-    }
-}
-
-/// An owner answered another question about certificates than was asked: a fault of ours.
-fn strange() -> Refused {
-    tracing::error!("internal error: unexpected certificate reply from a shard owner");
-    Refused::Unknown
 }

@@ -5,21 +5,24 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::gauge;
 use tokio::time::sleep;
-use tracing::debug;
 use umbel_core::{
     certificate::{Certificate, Expect, Status, Within, expiring},
     ids::ShardId,
     time::Tick,
 };
 
-use super::FleetRouter;
+use super::{
+    owner::{following, forget_over, note_warned},
+    rpc::UnassignCertificates,
+};
 use crate::{
     feed::FleetEventKind,
-    fleet::certificates::{following, forget_over, note_warned},
     metrics::CERTIFICATES_EXPIRING,
     model::{CertificateError, Refused},
-    remote::certificates::Ask,
+    router::FleetRouter,
+    rpc::client::items_of,
     shard::Shard,
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
 /// Rows read at once, and the pause that follows: a million rows take an hour, beside everything else.
@@ -34,19 +37,23 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 pub(crate) type Looked = BTreeMap<ShardId, (Tick, BTreeMap<Within, u32>)>;
 
 impl FleetRouter {
-    /// Looks after the certificates whose rows are this node's, as long as somebody waits for it.
-    pub async fn look_after_certificates(&self) {
-        let mut looked = Looked::new();
-        loop {
-            self.look_through_certificates(&mut looked, PAUSE).await;
-            sleep(LOOK_EVERY).await;
-        }
+    /// Starts the task that warns of expiring certificates and removes expired ones, in the shards of this node.
+    pub fn spawn_certificate_expiry(&self) -> TaskHandle {
+        let task = Task::new("certificate_expiry").every(LOOK_EVERY);
+        task.spawn((self.clone(), Looked::new()), |(router, looked)| {
+            Box::pin(router.look_through_certificates(looked, PAUSE))
+        })
     }
 
     /// Looks through the shards whose turn it is.
-    pub(crate) async fn look_through_certificates(&self, looked: &mut Looked, pause: Duration) {
+    pub(super) async fn look_through_certificates(
+        &self,
+        looked: &mut Looked,
+        pause: Duration,
+    ) -> TaskResult {
+        let mut result = Ok(Next::Scheduled);
         if !self.has_certificates() {
-            return;
+            return result;
         }
         let fleet = &self.0.fleet;
         for shard in fleet.shards.iter() {
@@ -61,9 +68,7 @@ impl FleetRouter {
             }
             match self.look_through(shard, pause).await {
                 Ok(ending) => drop(looked.insert(shard.id, (now, ending))),
-                Err(why) => {
-                    debug!(shard = %shard.id, error = %why, "certificate scan failed; will retry");
-                },
+                Err(why) => result = Err(why.into()),
             }
         }
         for within in Within::ALL {
@@ -73,6 +78,7 @@ impl FleetRouter {
             let count: f64 = sooner.map(|(_, count)| f64::from(*count)).sum();
             gauge!(CERTIFICATES_EXPIRING, "within" => within.label()).set(count);
         }
+        result
     }
 
     async fn look_through(
@@ -110,8 +116,11 @@ impl FleetRouter {
             Some((lies, (device, one.id)))
         });
         let of: Vec<_> = of.collect();
-        self.tell_all(&of, Ask::Unassign).await?;
-        forget_over(fleet, shard, over).await?;
+        let request = |shards: Vec<_>| UnassignCertificates {
+            pairs: items_of(&of, &shards),
+        };
+        self.0.scatter(request).await?;
+        forget_over(shard, over).await?;
         self.assign_activated(over).await
     }
 
@@ -154,6 +163,6 @@ impl FleetRouter {
         if warned.is_empty() {
             return Ok(());
         }
-        note_warned(&self.0.fleet, shard, &warned).await
+        note_warned(shard, &warned).await
     }
 }

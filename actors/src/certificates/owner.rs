@@ -16,11 +16,11 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::LocalFleet;
 use crate::{
+    fleet::LocalFleet,
     model::{CertificatePage, Refused},
     records,
-    remote::certificates::{Ask, Told},
+    rpc::pagination::trim_page,
     shard::Shard,
 };
 
@@ -31,7 +31,7 @@ const FORMAT_1: u8 = 1;
 /// What says which device has a certificate is empty but for this.
 const ASSIGNED: u8 = 1;
 /// Most certificates in a page.
-pub(crate) const CERTIFICATES_MAX: usize = 1_000;
+pub(super) const CERTIFICATES_MAX: usize = 1_000;
 /// Most certificates that a device is known to have: old ones go with their end.
 const OF_A_DEVICE_MAX: usize = 1_000;
 /// Most rows looked at for one page: a page of a rare kind may be short or empty and still have a next one.
@@ -39,116 +39,50 @@ const LOOKS_MAX: usize = 20_000;
 /// Rows read from a shard at once.
 const ROWS: usize = 256;
 
-/// The shard whose owner has to answer; none for what several answer.
-pub(super) fn subject(fleet: &LocalFleet, ask: &Ask) -> Option<Arc<Shard>> {
-    match ask {
-        Ask::Get(id) | Ask::Forget { id, .. } => Some(fleet.shard_of(id)),
-        Ask::Keep { certificate, .. } => Some(fleet.shard_of(&certificate.id)),
-        Ask::Assign { device, .. } | Ask::Of(device) => {
-            Some(Arc::clone(fleet.shard(&device.clone().into())))
-        },
-        Ask::Find { .. } | Ask::Ends { .. } | Ask::ByAge(..) | Ask::Used(_) | Ask::Unassign(_) => {
-            None
-        },
-    }
-}
-
-/// Answers for the shards of this node.
-pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused> {
-    match ask {
-        Ask::Get(id) => fleet.certificate(&id).map(Told::Found),
-        Ask::Keep {
-            certificate,
-            expect,
-        } => fleet
-            .keep_certificate(certificate, expect)
-            .await
-            .map(Told::Kept),
-        Ask::Forget { id, expect } => {
-            let forgotten = fleet.forget_certificate(&id, expect).await;
-            forgotten.map(Told::Forgotten)
-        },
-        Ask::Assign { device, id } => {
-            fleet.assign(&device, &id).await?;
-            let is_alone = fleet.shard_of_key(device.as_str()).sites.is_empty();
-            Ok(if is_alone {
-                Told::Assigned
-            } else {
-                Told::Followed
-            })
-        },
-        Ask::Of(device) => fleet.certificates_of(&device).map(Told::Ids),
-        Ask::Find {
-            shards,
-            filter,
-            after,
-            limit,
-        } => {
-            let find = move |shards: &[Arc<Shard>]| page(shards, &filter, after, limit as usize);
-            fleet.read_all(&shards, find).await.map(Told::Page)
-        },
-        Ask::Ends { shards, filter } => {
-            let count = move |shards: &[Arc<Shard>]| ends(shards, &filter);
-            let ends = fleet.read_all(&shards, count).await?;
-            Ok(Told::Ends(ends.into_iter().collect()))
-        },
-        Ask::ByAge(shards, filter, order) => {
-            let find = move |shards: &[Arc<Shard>]| by_age(shards, &filter, order);
-            fleet.read_all(&shards, find).await.map(Told::Page)
-        },
-        Ask::Used(uses) => fleet.note_uses(uses).await,
-        Ask::Unassign(pairs) => fleet.unassign(pairs).await,
-    }
-}
-
 impl LocalFleet {
     /// Where a certificate's row lies.
-    pub(crate) fn shard_of(&self, id: &CertificateId) -> Arc<Shard> {
-        let count = u16::try_from(self.shards.len()).unwrap_or(u16::MAX);
-        let shard = ShardId::of(&id.to_string(), count);
-        self.numbered(shard)
-            .expect("the id is taken modulo the number of shards")
+    pub(crate) fn shard_of(&self, id: &CertificateId) -> &Arc<Shard> {
+        self.shard_of_key(&id.to_string())
     }
 
-    fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
+    pub(super) fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
         let shard = self.shard_of(id);
         let term = shard.term()?;
-        let found = read(&shard, id)?;
+        let found = read(shard, id)?;
         shard.still(term)?;
         Ok(found)
     }
 
-    async fn keep_certificate(
+    pub(super) async fn keep_certificate(
         &self,
         wanted: Certificate,
         expect: Expect,
     ) -> Result<Result<Certificate, Conflict>, Refused> {
         let shard = self.shard_of(&wanted.id);
-        let _turn = shard.certificates.lock().await;
-        let term = shard.term()?;
-        let current = read(&shard, &wanted.id)?;
+        let mut writer = shard.certificates.lock(shard).await?;
+        let current = read(shard, &wanted.id)?;
         let now = self.common.clock.wall();
         let certificate = match keep(current.as_ref(), wanted, expect, now) {
             Ok(Kept::New(certificate)) => certificate,
             Ok(Kept::As(same)) => {
-                shard.still(term)?;
+                writer.ensure_term()?;
                 return Ok(Ok(*same));
             },
             Err(conflict) => return Ok(Err(conflict)),
         };
         let row = row(&certificate)?;
-        self.common
-            .ledger
-            .propose(shard.id, term, vec![row])
-            .await?;
+        writer.commit(vec![row]).await?;
         Ok(Ok(*certificate))
     }
 
     /// Notes the uses of certificates that are known: one entry in the log of each shard.
-    async fn note_uses(&self, uses: Vec<(CertificateId, Timestamp)>) -> Result<Told, Refused> {
+    pub(super) async fn note_uses(
+        &self,
+        uses: Vec<(CertificateId, Timestamp)>,
+    ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
         let by_shard = by_shard(uses, |(id, _)| self.shard_of(id).id);
         let noted = by_shard.into_values().map(|uses| self.note_in_shard(uses));
-        Ok(Told::Noted(try_join_all(noted).await?.concat()))
+        Ok(try_join_all(noted).await?.concat())
     }
 
     async fn note_in_shard(
@@ -159,11 +93,10 @@ impl LocalFleet {
             return Ok(Vec::new());
         };
         let shard = self.shard_of(first);
-        let _turn = shard.certificates.lock().await;
-        let term = shard.term()?;
+        let mut writer = shard.certificates.lock(shard).await?;
         let (mut rows, mut replaced) = (Vec::new(), Vec::new());
         for (id, at) in uses {
-            let Some(known) = read(&shard, &id)? else {
+            let Some(known) = read(shard, &id)? else {
                 continue;
             };
             replaced.extend(known.replaces.map(|old| (id, old)));
@@ -171,24 +104,19 @@ impl LocalFleet {
                 rows.push(row(&used)?);
             }
         }
-        if rows.is_empty() {
-            shard.still(term)?;
-        } else {
-            self.common.ledger.propose(shard.id, term, rows).await?;
-        }
+        writer.commit(rows).await?;
         Ok(replaced)
     }
 
-    async fn forget_certificate(
+    pub(super) async fn forget_certificate(
         &self,
         id: &CertificateId,
         expect: Expect,
     ) -> Result<Result<Option<Certificate>, Conflict>, Refused> {
         let shard = self.shard_of(id);
-        let _turn = shard.certificates.lock().await;
-        let term = shard.term()?;
-        let Some(current) = read(&shard, id)? else {
-            shard.still(term)?;
+        let mut writer = shard.certificates.lock(shard).await?;
+        let Some(current) = read(shard, id)? else {
+            writer.ensure_term()?;
             return Ok(Ok(None));
         };
         let revision = current.revision;
@@ -200,14 +128,15 @@ impl LocalFleet {
             return Ok(Err(Conflict::Active));
         }
         let row = Write::delete(Table::Certificate, *id.as_bytes());
-        self.common
-            .ledger
-            .propose(shard.id, term, vec![row])
-            .await?;
+        writer.commit(vec![row]).await?;
         Ok(Ok(Some(current)))
     }
 
-    async fn assign(&self, device: &DeviceId, id: &CertificateId) -> Result<(), Refused> {
+    pub(super) async fn assign(
+        &self,
+        device: &DeviceId,
+        id: &CertificateId,
+    ) -> Result<(), Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let key = key_of(&client, id);
@@ -223,7 +152,10 @@ impl LocalFleet {
         Ok(())
     }
 
-    async fn unassign(&self, pairs: Vec<(DeviceId, CertificateId)>) -> Result<Told, Refused> {
+    pub(super) async fn unassign(
+        &self,
+        pairs: Vec<(DeviceId, CertificateId)>,
+    ) -> Result<(), Refused> {
         let keys = pairs.into_iter().map(|(device, id)| {
             let client = ClientId::from(device);
             (self.shard(&client).id, key_of(&client, &id))
@@ -235,10 +167,10 @@ impl LocalFleet {
             let (rows, term) = (rows.collect(), owned.term()?);
             self.common.ledger.propose(shard, term, rows).await?;
         }
-        Ok(Told::Assigned)
+        Ok(())
     }
 
-    fn certificates_of(&self, device: &DeviceId) -> Result<Vec<CertificateId>, Refused> {
+    pub(super) fn certificates_of(&self, device: &DeviceId) -> Result<Vec<CertificateId>, Refused> {
         let client = ClientId::from(device.clone());
         let (shard, prefix) = (self.shard(&client), records::prefix(&client));
         let term = shard.term()?;
@@ -251,55 +183,27 @@ impl LocalFleet {
         });
         ids.collect()
     }
-
-    /// Reads many rows of shards that are all this node's, and were until the end.
-    pub(super) async fn read_all<T: Send + 'static>(
-        &self,
-        shards: &[ShardId],
-        read: impl FnOnce(&[Arc<Shard>]) -> Result<T, Refused> + Send + 'static,
-    ) -> Result<T, Refused> {
-        let shards = self.owned(shards)?;
-        let read = move || {
-            let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
-            let found = read(&shards)?;
-            for (shard, term) in shards.iter().zip(terms) {
-                shard.still(term?)?;
-            }
-            Ok(found)
-        };
-        let read = tokio::task::spawn_blocking(read).await;
-        read.unwrap_or(Err(Refused::Stopping))
-    }
 }
 
 /// Removes those of a shard that are over, if they still are.
-pub(crate) async fn forget_over(
-    fleet: &LocalFleet,
-    shard: &Shard,
-    over: &[&Certificate],
-) -> Result<(), Refused> {
-    let _turn = shard.certificates.lock().await;
-    let (term, now) = (shard.term()?, fleet.common.clock.shared());
+pub(super) async fn forget_over(shard: &Shard, over: &[&Certificate]) -> Result<(), Refused> {
+    let mut writer = shard.certificates.lock(shard).await?;
+    let now = shard.common.clock.shared();
     let mut rows = Vec::with_capacity(over.len());
     for one in over {
         if read(shard, &one.id)?.is_some_and(|known| known.is_over(now)) {
             rows.push(Write::delete(Table::Certificate, *one.id.as_bytes()));
         }
     }
-    if !rows.is_empty() {
-        fleet.common.ledger.propose(shard.id, term, rows).await?;
-    }
-    Ok(())
+    writer.commit(rows).await
 }
 
 /// Remembers what was told of the ends of some.
-pub(crate) async fn note_warned(
-    fleet: &LocalFleet,
+pub(super) async fn note_warned(
     shard: &Shard,
     warned: &[(CertificateId, Within)],
 ) -> Result<(), Refused> {
-    let _turn = shard.certificates.lock().await;
-    let term = shard.term()?;
+    let mut writer = shard.certificates.lock(shard).await?;
     let mut rows = Vec::with_capacity(warned.len());
     for (id, within) in warned {
         if let Some(mut known) = read(shard, id)? {
@@ -307,8 +211,7 @@ pub(crate) async fn note_warned(
             rows.push(row(&known)?);
         }
     }
-    fleet.common.ledger.propose(shard.id, term, rows).await?;
-    Ok(())
+    writer.commit(rows).await
 }
 
 fn by_shard<T>(
@@ -359,7 +262,7 @@ pub(crate) fn following(
 }
 
 /// A page in the order of ids. Each shard is looked through as far as the page may reach: ids are spread evenly.
-fn page(
+pub(super) fn page(
     shards: &[Arc<Shard>],
     filter: &Filter,
     after: Option<CertificateId>,
@@ -394,18 +297,20 @@ fn page(
 impl CertificatePage {
     /// Puts certificates of several shards or nodes in order. What lies beyond the shortest look is on the next page.
     pub(crate) fn cut(&mut self, limit: usize) {
-        if let Some(looked) = self.next {
-            self.certificates.retain(|one| one.id <= looked);
-        }
-        self.certificates.sort_by_key(|one| one.id);
-        if self.certificates.len() > limit {
-            self.certificates.truncate(limit);
-            self.next = self.certificates.last().map(|last| last.id);
-        }
+        self.next = trim_page(
+            &mut self.certificates,
+            self.next,
+            limit,
+            |one| one.id,
+            Ord::cmp,
+        );
     }
 }
 
-fn ends(shards: &[Arc<Shard>], filter: &Filter) -> Result<BTreeMap<Month, u64>, Refused> {
+pub(super) fn ends(
+    shards: &[Arc<Shard>],
+    filter: &Filter,
+) -> Result<BTreeMap<Month, u64>, Refused> {
     let mut ends = BTreeMap::new();
     scan(shards, filter, |some| {
         for one in some.iter().filter(|one| one.has_known_end()) {
@@ -415,7 +320,7 @@ fn ends(shards: &[Arc<Shard>], filter: &Filter) -> Result<BTreeMap<Month, u64>, 
     Ok(ends)
 }
 
-fn by_age(
+pub(super) fn by_age(
     shards: &[Arc<Shard>],
     filter: &Filter,
     order: ByAge,

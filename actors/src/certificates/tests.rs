@@ -18,15 +18,19 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::net::{Net, SHARDS};
+use super::{
+    expiry::Looked,
+    rpc::{
+        AssignCertificate, CertificateRequest, CertificateResponse, CountExpiries,
+        DeleteCertificate, GetCertificate, ListCertificates, ListCertificatesByAge,
+        ListDeviceCertificates, PutCertificate, RecordCertificateUses, UnassignCertificates,
+    },
+};
 use crate::{
     CertificateError, CertificatePage, Delivery, FleetEventKind, Refused,
     ports::Clock as _,
-    remote::{
-        Answer, Verb,
-        certificates::{Ask, Told},
-    },
-    router::certificate_upkeep::Looked,
+    rpc::{FleetRequest, FleetResponse},
+    tests::router::net::{Net, SHARDS},
 };
 
 fn device(number: u8) -> DeviceId {
@@ -199,7 +203,8 @@ async fn look_through(net: &Net, node: u64) {
     let (router, mut looked) = (net.router(node), Looked::new());
     router
         .look_through_certificates(&mut looked, Duration::ZERO)
-        .await;
+        .await
+        .expect("scanned");
 }
 
 #[tokio::test]
@@ -413,46 +418,54 @@ fn questions_about_certificates_keep_their_bytes() {
         limit: 9,
     };
     let asks = [
-        Ask::Get(id),
-        Ask::Keep {
+        CertificateRequest::Get(GetCertificate { id }),
+        CertificateRequest::Put(PutCertificate {
             certificate: small.clone(),
             expect: Expect::Revision(3),
-        },
-        Ask::Forget {
+        }),
+        CertificateRequest::Delete(DeleteCertificate {
             id,
             expect: Expect::Anything,
-        },
-        Ask::Assign {
+        }),
+        CertificateRequest::Assign(AssignCertificate {
             device: device(1),
             id,
-        },
-        Ask::Of(device(1)),
-        Ask::Find {
+        }),
+        CertificateRequest::ListOfDevice(ListDeviceCertificates { device: device(1) }),
+        CertificateRequest::List(ListCertificates {
             shards: shards.clone(),
             filter: filter.clone(),
             after: Some(id),
             limit: 9,
-        },
-        Ask::ByAge(shards.clone(), filter.clone(), order),
-        Ask::Ends { shards, filter },
-        Ask::Used(vec![(id, Timestamp::from_millis(9))]),
-        Ask::Unassign(vec![(device(1), id)]),
+        }),
+        CertificateRequest::ListByAge(ListCertificatesByAge {
+            shards: shards.clone(),
+            filter: filter.clone(),
+            order,
+        }),
+        CertificateRequest::CountExpiries(CountExpiries { shards, filter }),
+        CertificateRequest::RecordUses(RecordCertificateUses {
+            uses: vec![(id, Timestamp::from_millis(9))],
+        }),
+        CertificateRequest::Unassign(UnassignCertificates {
+            pairs: vec![(device(1), id)],
+        }),
     ];
     let told = [
-        Told::Found(None),
-        Told::Kept(Err(Conflict::Active)),
-        Told::Forgotten(Ok(Some(small))),
-        Told::Assigned,
-        Told::Ids(vec![id]),
-        Told::Page(CertificatePage {
+        CertificateResponse::Found(None),
+        CertificateResponse::Stored(Err(Conflict::Active)),
+        CertificateResponse::Deleted(Ok(Some(small))),
+        CertificateResponse::Assigned(()),
+        CertificateResponse::Ids(vec![id]),
+        CertificateResponse::Page(CertificatePage {
             certificates: Vec::new(),
             next: Some(id),
         }),
-        Told::Ends(vec![(Month::of(Timestamp::default()), 7)]),
-        Told::Noted(vec![(id, id)]),
+        CertificateResponse::Expiries(vec![(Month::of(Timestamp::default()), 7)]),
+        CertificateResponse::Replaced(vec![(id, id)]),
     ];
-    let asks = asks.map(|ask| Verb::Certificates(Box::new(ask)));
-    let told = told.map(|told| Answer::Certificates(Box::new(told)));
+    let asks = asks.map(|ask| FleetRequest::Certificates(Box::new(ask)));
+    let told = told.map(|told| FleetResponse::Certificates(Box::new(told)));
     let asks = asks.iter().map(|ask| codec::encode(1, ask));
     let said = asks.chain(told.iter().map(|told| codec::encode(1, told)));
     let one = "ab".repeat(32);

@@ -6,13 +6,8 @@ use umbel_core::{
     shadow::{Origin, Reply, Request, Verb},
 };
 
-use super::{
-    super::{
-        configurations::{configurations, look_after},
-        device, named,
-    },
-    net::Net,
-};
+use super::tests::{configurations, look_after};
+use crate::tests::{device, named, router::net::Net};
 
 #[tokio::test]
 async fn the_next_owner_goes_on_where_the_last_one_was() {
@@ -50,7 +45,7 @@ async fn the_next_owner_goes_on_where_the_last_one_was() {
             _ => None,
         }
     };
-    let until = tokio::time::Instant::now() + super::super::PATIENCE;
+    let until = tokio::time::Instant::now() + crate::tests::PATIENCE;
     for id in &ids {
         let held = loop {
             if let Some(held) = read(id).await {
@@ -66,6 +61,6 @@ async fn the_next_owner_goes_on_where_the_last_one_was() {
         tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     }
     for task in tasks {
-        task.abort();
+        drop(task);
     }
 }

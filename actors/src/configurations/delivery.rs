@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use metrics::gauge;
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tracing::debug;
 use umbel_core::{
@@ -22,12 +22,13 @@ use umbel_core::{
     site_sync::End,
 };
 
+use super::state::Standing;
 use crate::{
-    bookkeeping::configurations::Standing,
     fleet::LocalFleet,
     metrics::CONFIGURATIONS,
     model::{ConfigurationProgress, Refused},
     shard::{Shard, slot::Slot},
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
 /// Devices looked at between two pauses, and the pause: some 3,000 a second, a tenth of a processor.
@@ -58,30 +59,22 @@ impl LocalFleet {
         self.common.configurations.plan()
     }
 
-    /// Has the devices of this node's shards get their configurations, as long as somebody waits for it.
-    pub async fn look_after_configurations(&self) {
-        let mut courier = Courier {
-            fleet: self,
+    /// Starts the task that delivers configurations to the devices of this node's shards.
+    pub fn spawn_configuration_delivery(&self) -> TaskHandle {
+        let courier = Courier {
+            fleet: self.clone(),
             under_way: JoinSet::new(),
             next: Instant::now(),
             answers: (0, Answers::new()),
         };
-        loop {
-            courier.serve_due().await;
-            for shard in self.shards.iter() {
-                courier.look_through(shard).await;
-            }
-            courier.settle(0).await;
-            self.show_configurations();
-            tokio::select! {
-                () = self.common.configurations.prompted() => {},
-                () = sleep(LOOK_EVERY) => {},
-            }
-        }
+        Task::new("configuration_delivery")
+            .every(LOOK_EVERY)
+            .on(Arc::clone(&self.common.configurations.prompt))
+            .spawn(courier, |courier| Box::pin(courier.run()))
     }
 
     /// How far the devices of some shards of this node are.
-    pub(crate) fn configured_of(
+    pub(super) fn configured_of(
         &self,
         shards: &[ShardId],
     ) -> Result<ConfigurationProgress, Refused> {
@@ -131,8 +124,8 @@ impl LocalFleet {
 }
 
 /// Looks at devices, and brings them what they lack.
-struct Courier<'a> {
-    fleet: &'a LocalFleet,
+struct Courier {
+    fleet: LocalFleet,
     under_way: JoinSet<Told>,
     /// When the next update may go.
     next: Instant,
@@ -140,10 +133,20 @@ struct Courier<'a> {
     answers: (u64, Answers),
 }
 
-impl Courier<'_> {
+impl Courier {
+    async fn run(&mut self) -> TaskResult {
+        self.serve_due().await;
+        for shard in Arc::clone(&self.fleet.shards).iter() {
+            self.look_through(shard).await;
+        }
+        self.settle(0).await;
+        self.fleet.show_configurations();
+        Ok(Next::Scheduled)
+    }
+
     /// Looks through the devices of a shard, unless nothing changed since the last time.
     async fn look_through(&mut self, shard: &Arc<Shard>) {
-        let fleet = self.fleet;
+        let fleet = self.fleet.clone();
         let configurations = &fleet.common.configurations;
         let Ok(term) = shard.term() else { return };
         let begun = configurations.round(term);

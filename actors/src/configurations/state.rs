@@ -28,7 +28,7 @@ pub(crate) struct Configurations {
     due: Mutex<BTreeSet<ClientId>>,
     /// Counts how often more became due than is remembered.
     forgotten: AtomicU64,
-    prompt: Notify,
+    pub(super) prompt: Arc<Notify>,
 }
 
 /// What the devices of a shard were looked through for: a term, a plan, and what was forgotten until then.
@@ -41,7 +41,7 @@ impl Configurations {
             following: Mutex::default(),
             due: Mutex::default(),
             forgotten: AtomicU64::new(0),
-            prompt: Notify::new(),
+            prompt: Arc::default(),
         }
     }
 
@@ -85,11 +85,6 @@ impl Configurations {
     /// The devices to look at.
     pub(crate) fn take_due(&self) -> BTreeSet<ClientId> {
         std::mem::take(&mut self.due.lock())
-    }
-
-    /// Resolves when there is something to do.
-    pub(crate) async fn prompted(&self) {
-        self.prompt.notified().await;
     }
 }
 
@@ -154,7 +149,7 @@ impl Tally {
     }
 
     /// What its devices were looked through for last.
-    pub(crate) fn looked_through(&self) -> Option<Round> {
+    pub(super) fn looked_through(&self) -> Option<Round> {
         *self.looked_through.lock()
     }
 
@@ -164,7 +159,7 @@ impl Tally {
     }
 
     /// All its devices were looked through.
-    pub(crate) fn set_looked_through(&self, round: Round) {
+    pub(super) fn set_looked_through(&self, round: Round) {
         *self.looked_through.lock() = Some(round);
     }
 

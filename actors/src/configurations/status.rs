@@ -7,10 +7,10 @@ use umbel_core::{
 };
 use umbel_storage::table::Table;
 
-use crate::{heartbeat::Configuration, model::Refused, records, shard::Shard};
+use crate::{heartbeats::model::Configuration, model::Refused, records, shard::Shard};
 
 /// What there is to say now.
-pub(super) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configuration, Refused> {
+pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configuration, Refused> {
     let Some(name) = &shard.common.config.rules.configuration.shadow else {
         return Ok(Configuration::default());
     };

@@ -1,15 +1,19 @@
 //! Devices get what people defined for them, once.
 
+use std::{sync::Arc, time::Duration};
+
 use umbel_core::{
     catalog::{Name, Resource},
     configuration::Held,
+    ids::ShadowName,
+    shadow::{ShadowKind, Verb},
+    time::Timestamp,
 };
 
-use super::*;
-use crate::ConfigurationProgress;
+use crate::{Config, ConfigurationProgress, FleetRouter, tasks::TaskHandle, tests::*};
 
 /// Resources as the catalog has them, at a revision.
-pub(super) fn configurations(
+pub(crate) fn configurations(
     revision: u64,
     specs: &[(&str, &str)],
 ) -> umbel_core::catalog::Resources {
@@ -26,9 +30,8 @@ pub(super) fn configurations(
 }
 
 /// Has a fleet look after its devices as long as the test runs.
-pub(super) fn look_after(router: &FleetRouter) -> tokio::task::JoinHandle<()> {
-    let fleet = router.local().clone();
-    tokio::spawn(async move { fleet.look_after_configurations().await })
+pub(super) fn look_after(router: &FleetRouter) -> TaskHandle {
+    router.local().spawn_configuration_delivery()
 }
 
 impl World {
@@ -121,7 +124,7 @@ async fn devices_get_what_is_for_them_and_are_counted_until_they_follow() {
     world.progress(waiting).await;
     assert_eq!(world.outbox.topics(), [""; 0]);
     assert_eq!(world.held("door").version, None);
-    task.abort();
+    drop(task);
 }
 
 #[tokio::test]
@@ -153,7 +156,7 @@ async fn a_device_gets_another_one_when_people_say_something_else_of_it() {
     })
     .await;
     assert_eq!(world.label("a"), Some(label), "it keeps what it has");
-    task.abort();
+    drop(task);
 }
 
 #[tokio::test]
@@ -184,7 +187,7 @@ async fn the_shadow_of_somebody_else_is_left_alone_and_reported() {
     let delete = named("config", Verb::Delete, "");
     world.shadow("a", delete).await.expect("deleted");
     eventually("it is free", || world.label("a").as_deref() == Some("v1.0")).await;
-    task.abort();
+    drop(task);
 }
 
 #[tokio::test]
@@ -207,14 +210,14 @@ async fn updates_wait_for_their_turn_and_go_on_after_a_restart() {
     let task = look_after(&world.router);
     world.define(1, &[("cameras", CAMERAS)]);
     eventually("some are told", || told(&world) > 3).await;
-    task.abort();
+    drop(task);
     let world = world.crashed(slow).await;
     assert!(told(&world) < 30, "30 take more than half a second");
     let task = look_after(&world.router);
     world.define(1, &[("cameras", CAMERAS)]);
     eventually("all are told", || told(&world) == 30).await;
     assert!(began.elapsed() > Duration::from_millis(450));
-    task.abort();
+    drop(task);
 }
 
 #[tokio::test]
@@ -234,7 +237,7 @@ async fn the_next_owner_tells_again_what_a_device_with_a_session_has_not_confirm
     })
     .await;
     world.says("follows", "v1.0").await;
-    task.abort();
+    drop(task);
     let before = world.held("waits");
     let world = world.crashed(quick()).await;
     let task = look_after(&world.router);
@@ -259,5 +262,5 @@ async fn the_next_owner_tells_again_what_a_device_with_a_session_has_not_confirm
         ["follows", "away"].map(|id| world.held(id).version),
         [Some(2), Some(1)]
     );
-    task.abort();
+    drop(task);
 }

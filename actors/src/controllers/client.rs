@@ -8,7 +8,6 @@ use std::{
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use tokio::task::spawn_blocking;
 use umbel_core::{
-    cluster::Release,
     controller::{
         Change, Edit, Fault, Group, Id, Import, Key, Missing, Plan, Planned, Record, Registration,
         Snapshot, Table, plan, sensor_device,
@@ -16,13 +15,11 @@ use umbel_core::{
     ids::ShardId,
 };
 
-use super::{FleetRouter, Inner};
+use super::rpc::{ReadRecords, ScanGroups, WriteRecords};
 use crate::{
     model::{EditError, Refused},
-    remote::{
-        Answer, Verb,
-        controllers::{Ask, Told},
-    },
+    router::{FleetRouter, Inner},
+    rpc::{client::items_of, route::Patience},
 };
 
 /// Keys of one question. A group has some kilobytes at most, a template some dozen.
@@ -43,7 +40,9 @@ pub struct ControllerStore(FleetRouter);
 impl FleetRouter {
     /// The metadata of controllers, once every member of the cluster can read its rows.
     pub fn controllers(&self) -> Option<ControllerStore> {
-        (self.0.nodes.oldest_release() >= Release::V0_2).then(|| ControllerStore(self.clone()))
+        self.0
+            .supports::<ReadRecords>()
+            .then(|| ControllerStore(self.clone()))
     }
 }
 
@@ -188,7 +187,11 @@ impl ControllerStore {
 
     async fn write_to(&self, shard: ShardId, changes: Vec<Change>) -> Result<bool, Refused> {
         for part in changes.chunks(WRITE_MAX) {
-            if self.ask(shard, Ask::Write(shard, part.to_vec())).await? != Told::Written(true) {
+            let request = WriteRecords {
+                shard,
+                changes: part.to_vec(),
+            };
+            if !self.0.0.call_with(request, Patience::Long).await? {
                 return Ok(false);
             }
         }
@@ -218,13 +221,6 @@ impl ControllerStore {
             Ok(_) => {},
         }
         Ok(())
-    }
-
-    async fn ask(&self, shard: ShardId, ask: Ask) -> Result<Told, Refused> {
-        let inner = &self.0.0;
-        let shard = inner.fleet.numbered(shard).ok_or(Refused::Unavailable)?;
-        let verb = Verb::Controllers(Box::new(ask));
-        told(Box::pin(inner.route_within(&shard, verb, super::route::Patience::Long)).await?)
     }
 }
 
@@ -261,15 +257,13 @@ impl GroupScan {
 
 impl Lane {
     async fn fill(&mut self, store: &ControllerStore, table: Table) -> Result<(), Refused> {
-        let ask = Ask::Scan {
+        let request = ScanGroups {
             shard: self.shard,
             table,
             after: self.after,
             limit: SCAN_PAGE,
         };
-        let Told::Groups(groups) = store.ask(self.shard, ask).await? else {
-            return Err(unfitting());
-        };
+        let groups = store.0.0.call_with(request, Patience::Long).await?;
         self.is_over = groups.len() < SCAN_PAGE as usize;
         self.after = groups.last().map(|group| group.id);
         self.groups = groups.into();
@@ -290,31 +284,14 @@ impl Inner {
         for part in placed.chunks(READ_MAX) {
             let mut shards: Vec<_> = part.iter().map(|(shard, _)| *shard).collect();
             shards.dedup();
-            let ask = |shards: Vec<ShardId>| {
-                let theirs = part.iter().filter(|(shard, _)| shards.contains(shard));
-                let keys = theirs.map(|(_, key)| *key).collect();
-                Verb::Controllers(Box::new(Ask::Read(shards, keys)))
+            let request = |shards: Vec<ShardId>| {
+                let keys = items_of(part, &shards);
+                ReadRecords { shards, keys }
             };
-            for answer in self.gather_from(shards, ask).await?.0 {
-                let Told::Records(records) = told(answer)? else {
-                    return Err(unfitting());
-                };
+            for records in self.gather_from(shards, request).await?.0 {
                 into.0.extend(records);
             }
         }
         Ok(())
     }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Controllers(told) = answer {
-        Ok(*told)
-    } else {
-        Err(unfitting())
-    }
-}
-
-fn unfitting() -> Refused {
-    tracing::error!("internal error: unexpected controller reply from a shard owner");
-    Refused::Unknown
 }

@@ -22,10 +22,10 @@ use umbel_core::{
     stream::{DecodeError, F2_SENSORS, Spooled},
 };
 
-use super::Inner;
 use crate::{
-    bookkeeping::streams::{Dropped, RunningStream},
     metrics::CONTROLLER_UNKNOWN,
+    router::Inner,
+    streams::registry::{Dropped, RunningStream},
 };
 
 /// What may wait: some 20,000 frames a second for five seconds without any owner.
@@ -43,7 +43,7 @@ const DECODED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The frames of a gateway that are not decoded yet.
 #[derive(Default)]
-pub(super) struct FrameQueue {
+pub(crate) struct FrameQueue {
     waiting: Mutex<Vec<Waiting>>,
     /// Also of those that the task has taken.
     bytes: AtomicUsize,
@@ -58,13 +58,13 @@ struct Waiting {
 }
 
 impl FrameQueue {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.load(Relaxed) == 0
     }
 }
 
 /// Decodes what is queued, until it is told to stop.
-pub(super) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     for what in Unknown::LABELS {
         counter!(CONTROLLER_UNKNOWN, "what" => what).increment(0);
     }
@@ -87,7 +87,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
 
 impl Inner {
     /// Queues a frame, or counts it as dropped. Its acknowledgement waits for what this returns.
-    pub(super) fn queue_frame(
+    pub(crate) fn queue_frame(
         &self,
         running: &RunningStream,
         topic: SensorTopic,

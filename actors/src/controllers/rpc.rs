@@ -3,38 +3,101 @@
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     controller::{Change, Group, Id, Key, Record, Table},
-    ids::ShardId,
+    ids::{NodeId, ShardId},
 };
 
-/// A question to owners. The order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// These records, which lie in these shards.
-    Read(Vec<ShardId>, Vec<Key>),
-    /// All of these changes of one shard, or none. One that was made already counts as made.
-    Write(ShardId, Vec<Change>),
-    /// The groups of a root table in one shard, in the order of their ids.
-    Scan {
-        /// Which shard.
-        shard: ShardId,
-        /// Which table.
-        table: Table,
-        /// After this one.
-        after: Option<Id>,
-        /// At most so many.
-        limit: u32,
-    },
+use super::owner;
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum ControllerRequest -> ControllerResponse {
+        Read(ReadRecords) since V0_2,
+        Write(WriteRecords) since V0_2,
+        Scan(ScanGroups) since V0_2,
+    }
 }
 
-/// An answer. The order is part of the format.
+responses! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum ControllerResponse {
+        /// Of each key that was asked for.
+        Records(Vec<(Key, Option<Record>)>),
+        /// Whether all was as expected, and is committed.
+        Written(bool),
+        /// A page.
+        Groups(Vec<Group>),
+    }
+}
+
+/// These records, which lie in these shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// Of each key that was asked for.
-    Records(Vec<(Key, Option<Record>)>),
-    /// Whether all was as expected, and is committed.
-    Written(bool),
-    /// A page.
-    Groups(Vec<Group>),
+pub struct ReadRecords {
+    pub shards: Vec<ShardId>,
+    pub keys: Vec<Key>,
+}
+
+impl Rpc for ReadRecords {
+    type Reply = Vec<(Key, Option<Record>)>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::read(fleet, &self.shards, self.keys).await
+    }
+}
+
+/// All of these changes of one shard, or none. One that was made already counts as made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteRecords {
+    pub shard: ShardId,
+    pub changes: Vec<Change>,
+}
+
+impl Rpc for WriteRecords {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
+        owner::write(&shard, &self.changes).await
+    }
+}
+
+/// The groups of a root table in one shard, in the order of their ids.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanGroups {
+    /// Which shard.
+    pub shard: ShardId,
+    /// Which table.
+    pub table: Table,
+    /// After this one.
+    pub after: Option<Id>,
+    /// At most so many.
+    pub limit: u32,
+}
+
+impl Rpc for ScanGroups {
+    type Reply = Vec<Group>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet
+            .read_all(&[self.shard], move |shards| owner::scan(shards, &self))
+            .await
+    }
 }
 
 #[cfg(test)]
@@ -53,7 +116,10 @@ mod tests {
         else {
             panic!("nothing is missing");
         };
-        let write = Ask::Write(ShardId(3), plan.stages.concat());
+        let write = ControllerRequest::Write(WriteRecords {
+            shard: ShardId(3),
+            changes: plan.stages.concat(),
+        });
         let golden = [
             1, 1, 3, 1, 0, 0, 2, 0, 1, 0, 2, 1, 0, 2, 0, 4, 1, 0, 2, 1, 1, 1, b'a', 1, 2, 1, 0,
         ];
@@ -82,6 +148,9 @@ mod tests {
             1, 0, 3, 1, 1, 2, 3, 4, 5, 6, 1, 1, 1, 2, 3, 1, 2, 3, 4, 5, 6, 1, 2, 1, b'c', 1, b'k',
             1, 9, 2, 2, 0,
         ];
-        assert_eq!(codec::encode(1, &Told::Records(records)).unwrap(), golden);
+        assert_eq!(
+            codec::encode(1, &ControllerResponse::Records(records)).unwrap(),
+            golden
+        );
     }
 }

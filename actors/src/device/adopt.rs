@@ -11,8 +11,8 @@ use umbel_core::{
 
 use crate::{
     bookkeeping::{
-        alarms::Alarm,
         incarnations::{Life, NO_LIFE},
+        timers::Alarm,
     },
     feed::FleetEventKind,
     ports,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use umbel_core::backoff::{Backoff, Jitter};
 use umbel_storage::{
     ledger::Refusal,
     table::{Operation, Write},
@@ -11,8 +12,11 @@ use super::decide::Turn;
 use crate::{model::Refused, records};
 
 /// Between two tries to learn whether a change is committed: at first, and later.
-const SETTLE_FIRST: Duration = Duration::from_millis(50);
-const SETTLE_LAST: Duration = Duration::from_secs(1);
+const SETTLE_BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(50),
+    max: Duration::from_secs(1),
+    jitter: Jitter::None,
+};
 
 impl Turn<'_> {
     /// Commits a change. As long as nobody can say whether it is committed, nothing else happens to the device: what belongs to
@@ -40,11 +44,9 @@ impl Turn<'_> {
 
     /// Waits until a change is known to be committed, or never will be. If the shard moves first, its next owner sees to it.
     async fn settled(&self, witness: &Write) -> Result<(), Refused> {
-        let mut pause = SETTLE_FIRST;
         let waiting = self.shard.unsettled.wait(self.slot.id());
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(SETTLE_LAST);
+        for attempt in 0.. {
+            tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
             if self.shard.common.is_stopping() || self.shard.shown() != Some(self.term) {
                 return Err(Refused::Unknown);
             }

@@ -14,23 +14,23 @@ use umbel_storage::{crash, table::Write};
 
 use super::{
     Answer, Asker, Expired, Work, adopt,
-    hot::{Hot, Loaded},
+    cache::{Hot, Loaded},
+    publish::Telling,
     stale_connection,
     sync::Received,
-    telling::Telling,
 };
 use crate::{
     bookkeeping::{
-        alarms::{self, Alarm},
         deduplication::{self, Outcome},
         gateway_sweep::GatewaySweep,
         incarnations::Life,
+        timers::{self, Alarm},
         wills::Publication,
     },
-    event_rows,
+    events::rows,
     model::Refused,
     records,
-    remote::{Call, RequestId},
+    rpc::{Call, RequestId},
     shard::{Shard, slot::Slot},
 };
 
@@ -183,7 +183,7 @@ impl Turn<'_> {
                 hot.forget();
                 hot.enter(self.term);
                 self.shard
-                    .alarm(self.slot.id(), alarms::RETRY, Alarm::WillPublished(epoch));
+                    .alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
             }
         }
         Ok(answer)
@@ -351,7 +351,7 @@ impl Turn<'_> {
             match effect {
                 Effect::Persist(writes) => {
                     let oldest = common.oldest_release();
-                    let purge = event_rows::purge_of(self.shard.rows(), self.slot.id(), &writes)?;
+                    let purge = rows::purge_of(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
                     writes.extend(purge);
                     // In front: the last write is the witness of the commit.

@@ -2,15 +2,15 @@
 
 use umbel_core::device::{Heartbeat, Input};
 
-use super::{Answer, decide::Turn, hot::Hot};
-use crate::{fleet::query, upkeep::silence};
+use super::{Answer, cache::Hot, decide::Turn};
+use crate::{heartbeats::timeout, search::query};
 
 impl Turn<'_> {
     /// Writes down that the device is gone, unless it was heard meanwhile.
     pub(super) async fn fall_silent(&self, hot: &mut Hot) -> Answer {
         // Before the look: what comes after it is seen below.
         let heard = self.slot.last_seen();
-        if !silence::is_over(self.shard, self.slot) {
+        if !timeout::is_over(self.shard, self.slot) {
             return Ok(None);
         }
         let clock = self.shard.common.clock.as_ref();

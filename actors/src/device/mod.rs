@@ -8,15 +8,15 @@
 //! is worked on in a [`turn`]: the same work in a task that is gone when it is done.
 
 pub(crate) mod adopt;
+mod cache;
 mod commit;
 mod decide;
-mod hot;
+mod heartbeat_timeout;
+pub(crate) mod one_shot;
+pub(crate) mod publish;
 mod shadow_quota;
-mod silence;
 mod stale_connection;
 pub(crate) mod sync;
-pub(crate) mod telling;
-pub(crate) mod turn;
 
 use std::{sync::Arc, time::Instant};
 
@@ -30,12 +30,12 @@ use umbel_core::{
     shadow::{Request, ShadowKind},
 };
 
-use self::{decide::decide, hot::Hot};
+use self::{cache::Hot, decide::decide};
 use crate::{
-    bookkeeping::{alarms::Alarm, gateway_sweep::GatewaySweep},
+    bookkeeping::{gateway_sweep::GatewaySweep, timers::Alarm},
     metrics::CommandKind,
     model::Refused,
-    remote::Call,
+    rpc::Call,
     shard::{Shard, dispatch::Permit, slot::Slot},
 };
 

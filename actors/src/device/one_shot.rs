@@ -7,7 +7,7 @@ use std::{any::Any, panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::FutureExt as _;
 
-use super::{Command, hot::Hot, work};
+use super::{Command, cache::Hot, work};
 use crate::shard::{Shard, slot::Slot, supervisor};
 
 /// Works on a command, and on those that come meanwhile.

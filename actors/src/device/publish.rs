@@ -11,7 +11,7 @@ use umbel_core::{
 use umbel_storage::crash;
 
 use crate::{
-    bookkeeping::{alarms::Alarm, wills::Publication},
+    bookkeeping::{timers::Alarm, wills::Publication},
     ports::BoxFuture,
     shard::{Shard, common::Common},
 };

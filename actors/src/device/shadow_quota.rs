@@ -9,7 +9,7 @@ use umbel_core::{
 };
 use umbel_storage::table::Table;
 
-use super::{decide::Turn, hot::Hot, telling::Telling};
+use super::{cache::Hot, decide::Turn, publish::Telling};
 use crate::{metrics::quota_exceeded, model::Refused, records};
 
 /// A deleted shadow keeps a row for 48 hours. A device may have this many rows for each shadow of its quota, so that creating

@@ -11,8 +11,8 @@ use umbel_core::{
 
 use crate::{
     bookkeeping::incarnations::{self, Life},
+    gateway::rpc::Hold,
     model::Refused,
-    remote::Hold,
     shard::Shard,
 };
 

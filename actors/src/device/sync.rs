@@ -18,18 +18,18 @@ use umbel_core::{
 };
 use umbel_storage::table::{Operation, Table, Write};
 
-use super::{Work, decide::Turn, hot::Hot};
+use super::{Work, cache::Hot, decide::Turn};
 use crate::{
     metrics::CommandKind,
     model::Refused,
     ports::EvictReason,
     records,
-    remote::site_sync::{Incoming, Job, Party, Told, Verdict},
     shard::Shard,
-    site_sync::{
+    sites::{
+        change_tracking::{self, Step, of_device, party_of},
+        merge_rules::reconciled,
         rows::{self, Changes, Stored},
-        terms::reconciled,
-        track::{self, Step, of_device, party_of},
+        rpc::{Incoming, Job, Party, SiteResponse, Verdict},
     },
 };
 
@@ -37,7 +37,7 @@ use crate::{
 const COMMIT_BYTES: usize = 512 << 10;
 
 /// A job, and where its answer goes.
-pub(crate) struct Order(Job, oneshot::Sender<Told>);
+pub(crate) struct Order(Job, oneshot::Sender<SiteResponse>);
 
 /// The rows of an item that came, until they are part of a commit.
 pub(crate) struct Received {
@@ -46,7 +46,11 @@ pub(crate) struct Received {
 }
 
 /// Has the actor of a device do a job.
-pub(crate) async fn ask(shard: &Arc<Shard>, device: &DeviceId, job: Job) -> Result<Told, Refused> {
+pub(crate) async fn ask(
+    shard: &Arc<Shard>,
+    device: &DeviceId,
+    job: Job,
+) -> Result<SiteResponse, Refused> {
     let (sender, told) = oneshot::channel();
     let (client, work) = (ClientId::from(device.clone()), Order(job, sender));
     // A device that floods its own shadow must not keep its site's changes out.
@@ -64,21 +68,21 @@ impl Turn<'_> {
         let device = self.slot.id().as_device().ok_or(Refused::NotListed)?;
         let told = match job {
             Job::Receive(party, incoming) => self.receive(&device, &party, *incoming, hot).await?,
-            Job::Review(party) => Told::Done(self.review(&device, &party, hot).await?),
+            Job::Review(party) => SiteResponse::Done(self.review(&device, &party, hot).await?),
             Job::Show(party) => self
                 .show(&device, &party, hot)
                 .await
-                .map(|()| Told::Done(true))?,
+                .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
                 if let Some(party) = party_of(self.shard, &device, hot.record())? {
                     self.store(observe_elsewhere(self.shard, &party, &item, &content)?)
                         .await?;
                 }
-                Told::Done(true)
+                SiteResponse::Done(true)
             },
             Job::IsLeaving(party) => {
                 let changes = Changes::new(self.shard.rows(), &party, self.now());
-                Told::Done(changes.is_leaving(&device)?)
+                SiteResponse::Done(changes.is_leaving(&device)?)
             },
         };
         self.shard.still(self.term)?;
@@ -107,7 +111,7 @@ impl Turn<'_> {
             .received
             .map(|one| std::mem::take(&mut *one.writes.lock()));
         let mut writes = received.unwrap_or_default();
-        writes.extend(track::writes(self.shard, &step, now)?);
+        writes.extend(change_tracking::writes(self.shard, &step, now)?);
         Ok(writes)
     }
 
@@ -227,18 +231,18 @@ impl Turn<'_> {
         party: &Party,
         incoming: Incoming,
         hot: &mut Hot,
-    ) -> Result<Told, Refused> {
+    ) -> Result<SiteResponse, Refused> {
         let (item, theirs) = (&incoming.item, &incoming.replica);
         let is_record = matches!(item, Item::Device(_));
         if self.shard.sites.get(&party.site).is_none() {
-            return Ok(Told::Received(Verdict::Later, None));
+            return Ok(SiteResponse::Received((Verdict::Later, None)));
         }
         if !item.is_written_at(party.end.other()) {
             if matches!(item, Item::Presence(_)) {
                 self.store(self.corrected_presence(party, &incoming, hot)?)
                     .await?;
             }
-            return Ok(Told::Received(Verdict::Settled, None));
+            return Ok(SiteResponse::Received((Verdict::Settled, None)));
         }
         // No site gets the name of an app of the cloud.
         let is_app =
@@ -252,20 +256,20 @@ impl Turn<'_> {
             && (party.end == End::Site || !self.shard.rows().has_shadows(self.slot.id())?);
         let verdict = if is_ours || is_given || (is_free && is_record) {
             let content = self.merge(device, party, incoming, hot).await?;
-            return Ok(Told::Received(Verdict::Settled, content));
+            return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_free && theirs.exists() {
             Verdict::Unknown
         } else {
             if party.end == End::Cloud {
                 if let Some(revoked) = self.late_revocation(device, party, &incoming)? {
-                    return Ok(Told::Received(Verdict::Settled, Some(revoked)));
+                    return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
                 self.store(self.refusal(device, party, &incoming, hot)?)
                     .await?;
             }
             Verdict::Settled
         };
-        Ok(Told::Received(verdict, None))
+        Ok(SiteResponse::Received((verdict, None)))
     }
 
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.

@@ -1,24 +1,26 @@
 //! The events of all devices, wherever their owners are.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use umbel_core::{
-    cluster::Release,
     event::{Event, EventId, FileId, Filter, MediaFile, Part, Place, Position},
     ids::{DeviceId, ShardId},
     query::Query,
     time::Timestamp,
 };
 
-use super::FleetRouter;
-use crate::{
-    fleet::events::EVENTS_MAX,
-    model::Refused,
-    remote::{
-        Answer, Verb,
-        events::{Ask, EventPage, Request, Told, Written},
+use super::{
+    owner::EVENTS_MAX,
+    rpc::{
+        CountEvents, EventCall, EventOperation, EventPage, EventResponse, ListEvents, ListGarbage,
+        Written,
     },
+};
+use crate::{
+    model::Refused,
+    router::FleetRouter,
+    rpc::{Variant, extract, pagination::trim_page, route::Patience},
 };
 
 /// What the parts in one message to an owner weigh, about: some hundred events, which a slow machine commits within a deadline.
@@ -46,9 +48,8 @@ pub struct Deleted {
 impl FleetRouter {
     /// The events of all devices, once every member of the cluster can read their rows.
     pub fn event_store(&self) -> Result<EventStore, Refused> {
-        let is_known = self.0.nodes.oldest_release() >= Release::V0_2;
-        let store = is_known.then(|| EventStore(self.clone()));
-        store.ok_or(Refused::Unavailable)
+        self.0.require::<EventCall>()?;
+        Ok(EventStore(self.clone()))
     }
 }
 
@@ -72,10 +73,8 @@ impl EventStore {
                 bytes += part.weight();
                 some.push(part);
             }
-            let request = Request::Write(device.clone(), some);
-            let Told::Written(written) = self.ask(self.shard_of(device), request).await? else {
-                return Err(unfitting());
-            };
+            let request = EventOperation::Write(device.clone(), some);
+            let written: Option<Written> = self.ask(self.shard_of(device), request).await?;
             let Some(written) = written else {
                 return Ok(None);
             };
@@ -89,7 +88,7 @@ impl EventStore {
 
     /// One event of a device.
     pub async fn get(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
-        let request = Request::Get(device.clone(), id.clone());
+        let request = EventOperation::Get(device.clone(), id.clone());
         Ok(self.events(self.shard_of(device), request).await?.pop())
     }
 
@@ -114,21 +113,24 @@ impl EventStore {
         limit: usize,
     ) -> Result<EventPage, Refused> {
         let limit = limit.clamp(1, EVENTS_MAX);
-        let ask = |shards| Ask::List {
+        let request = |shards| ListEvents {
             shards,
             filter: filter.clone(),
             before,
             limit: asked(limit),
         };
-        let answers = if let Some(device) = &filter.device {
+        let pages = if let Some(device) = &filter.device {
             // It does not depend on the other shards.
-            let shard = self.shard_of(device);
-            vec![self.route(shard, ask(vec![shard])).await?]
+            let shard = self.0.local().shard_of_key(device.as_str());
+            let page = self
+                .0
+                .0
+                .call_shard(shard, request(vec![shard.id]), Patience::Short);
+            vec![Box::pin(page).await?]
         } else {
-            self.ask_all(ask).await?
+            self.0.0.scatter(request).await?
         };
-        let pages = answers.into_iter().map(page);
-        Ok(merge(pages.collect::<Result<_, _>>()?, limit))
+        Ok(merge(pages, limit))
     }
 
     /// Events of a device in the order of their arrival, after a number. Only an empty answer says that there are no more.
@@ -138,7 +140,7 @@ impl EventStore {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = Request::Arrivals(device.clone(), after, asked(limit));
+        let request = EventOperation::Arrivals(device.clone(), after, asked(limit));
         self.events(self.shard_of(device), request).await
     }
 
@@ -149,7 +151,7 @@ impl EventStore {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = Request::Changes(after, asked(limit));
+        let request = EventOperation::Changes(after, asked(limit));
         self.events(shard, request).await
     }
 
@@ -161,11 +163,12 @@ impl EventStore {
     ) -> Result<BTreeMap<DeviceId, u64>, Refused> {
         let mut all = BTreeMap::new();
         for some in devices.chunks(COUNTED_MAX) {
-            let ask = |shards| Ask::Counts(shards, some.to_vec(), since);
-            for told in self.ask_all(ask).await? {
-                let Told::Counts(counts) = told else {
-                    return Err(unfitting());
-                };
+            let request = |shards| CountEvents {
+                shards,
+                devices: some.to_vec(),
+                since,
+            };
+            for counts in self.0.0.scatter(request).await? {
                 all.extend(counts);
             }
         }
@@ -216,7 +219,8 @@ impl EventStore {
                 numbers.entry(shard).or_default().push(event.number);
             }
             if !is_dry_run {
-                let delete = |(shard, numbers)| self.ask(shard, Request::Delete(numbers));
+                let delete =
+                    |(shard, numbers)| self.ask::<()>(shard, EventOperation::Delete(numbers));
                 try_join_all(numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
             }
             before = page.next;
@@ -228,20 +232,14 @@ impl EventStore {
 
     /// Those of some files that an event of a shard holds.
     pub async fn held(&self, shard: ShardId, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
-        let Told::Held(held) = self.ask(shard, Request::Held(files)).await? else {
-            return Err(unfitting());
-        };
-        Ok(held)
+        self.ask(shard, EventOperation::Held(files)).await
     }
 
     /// Some of the files at a place that are to be deleted, by the shard that says so. Shards without an owner say it later.
     pub async fn garbage(&self, place: Place) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
-        let ask = |shards| Verb::Events(Box::new(Ask::Garbage(shards, place)));
+        let request = |shards| ListGarbage { shards, place };
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for answer in self.0.0.gather(ask).await?.0 {
-            let Told::Garbage(files) = told(answer)? else {
-                return Err(unfitting());
-            };
+        for files in self.0.0.gather(request).await?.0 {
             for (shard, file) in files {
                 all.entry(shard).or_default().push(file);
             }
@@ -251,27 +249,19 @@ impl EventStore {
 
     /// Tells a shard that files which it named as garbage are gone.
     pub async fn collected(&self, shard: ShardId, files: Vec<MediaFile>) -> Result<(), Refused> {
-        self.ask(shard, Request::Collected(files)).await.map(drop)
+        self.ask(shard, EventOperation::Collected(files)).await
     }
 
-    async fn events(&self, shard: ShardId, request: Request) -> Result<Vec<Event>, Refused> {
-        Ok(page(self.ask(shard, request).await?)?.events)
+    async fn events(&self, shard: ShardId, request: EventOperation) -> Result<Vec<Event>, Refused> {
+        Ok(self.ask::<EventPage>(shard, request).await?.events)
     }
 
-    async fn ask(&self, shard: ShardId, request: Request) -> Result<Told, Refused> {
-        self.route(shard, Ask::Of(shard, request)).await
-    }
-
-    async fn route(&self, shard: ShardId, ask: Ask) -> Result<Told, Refused> {
-        let Self(FleetRouter(inner)) = self;
-        let shard = inner.fleet.numbered(shard).ok_or(Refused::Unavailable)?;
-        told(Box::pin(inner.route(&shard, Verb::Events(Box::new(ask)))).await?)
-    }
-
-    async fn ask_all(&self, ask: impl Fn(Vec<ShardId>) -> Ask) -> Result<Vec<Told>, Refused> {
-        let verb = move |shards| Verb::Events(Box::new(ask(shards)));
-        let answers = self.0.0.scatter(verb).await?;
-        answers.into_iter().map(told).collect()
+    async fn ask<T: Variant<EventResponse>>(
+        &self,
+        shard: ShardId,
+        operation: EventOperation,
+    ) -> Result<T, Refused> {
+        extract(self.0.0.call(EventCall { shard, operation }).await?)
     }
 }
 
@@ -281,35 +271,8 @@ fn asked(limit: usize) -> u32 {
 
 /// Pages of several owners as one. What is older than the end of the shortest look is on the next page.
 fn merge(pages: Vec<EventPage>, limit: usize) -> EventPage {
-    let mut next = pages.iter().filter_map(|page| page.next).max();
+    let cursors: Vec<_> = pages.iter().filter_map(|page| page.next).collect();
     let mut events: Vec<_> = pages.into_iter().flat_map(|page| page.events).collect();
-    events.retain(|event| next.is_none_or(|looked| Position::of(event) >= looked));
-    events.sort_by_cached_key(|event| Reverse(Position::of(event)));
-    if events.len() > limit {
-        events.truncate(limit);
-        next = events.last().map(Position::of);
-    }
+    let next = trim_page(&mut events, cursors, limit, Position::of, |a, b| b.cmp(a));
     EventPage { events, next }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Events(told) = answer {
-        Ok(*told)
-    } else {
-        Err(unfitting())
-    }
-}
-
-fn page(told: Told) -> Result<EventPage, Refused> {
-    if let Told::Page(page) = told {
-        Ok(page)
-    } else {
-        Err(unfitting())
-    }
-}
-
-/// The answer itself is not logged: it may name people.
-fn unfitting() -> Refused {
-    tracing::error!("internal error: unexpected event reply from a shard owner");
-    Refused::Unknown
 }

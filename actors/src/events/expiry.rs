@@ -6,16 +6,14 @@ use std::time::Duration;
 use umbel_core::{event::Place, ids::DeviceId};
 use umbel_storage::table::Table;
 
-use super::writer::{REMOVALS_MAX, Writer};
-use crate::{
-    event_rows::{
+use super::{
+    rows::{
         Batch, DELETED, EVENT, GARBAGE, HELD, HOUR_MILLIS, LAST, PURGE, file_in, garbage_at,
         numbered,
     },
-    fleet::LocalFleet,
-    model::Refused,
-    shard::Shard,
+    writer::{REMOVALS_MAX, Writer},
 };
+use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
 /// So long after their time a node that is there has deleted its files unasked. One that was removed will never say so.
 const GARBAGE_WAITS: Duration = Duration::from_hours(48);

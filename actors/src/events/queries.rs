@@ -12,15 +12,17 @@ use umbel_core::{
 };
 use umbel_storage::table::Table;
 
-use super::EVENTS_MAX;
-use crate::{
-    event_rows::{
+use super::{
+    owner::EVENTS_MAX,
+    rows::{
         ARRIVAL, BY_DEVICE, BY_ID, BY_KIND, BY_PERSON, BY_TIME, Batch, CHANGE, HOUR_MILLIS,
         OF_HOUR, file_in, garbage_at, key, number_in, numbered, of_hour,
     },
-    fleet::query,
+    rpc::EventPage,
+};
+use crate::{
     model::{self, Refused},
-    remote::events::EventPage,
+    search::query,
     shard::Shard,
 };
 

@@ -29,26 +29,26 @@ use umbel_storage::{
 use crate::{model::Refused, records::Rows};
 
 const FORMAT: u8 = 1;
-pub(crate) const HOUR_MILLIS: u64 = 3_600_000;
+pub(super) const HOUR_MILLIS: u64 = 3_600_000;
 
-pub(crate) const EVENT: u8 = b'e';
+pub(super) const EVENT: u8 = b'e';
 const NAMED: u8 = b'n';
-pub(crate) const ARRIVAL: u8 = b'a';
-pub(crate) const CHANGE: u8 = b'c';
-pub(crate) const BY_TIME: u8 = b't';
-pub(crate) const BY_DEVICE: u8 = b'd';
-pub(crate) const BY_ID: u8 = b'i';
-pub(crate) const BY_PERSON: u8 = b'p';
-pub(crate) const BY_KIND: u8 = b'k';
-pub(crate) const LAST: u8 = b'l';
-pub(crate) const OF_SHARD: u8 = b's';
-pub(crate) const OF_DEVICE: u8 = b'o';
-pub(crate) const OF_HOUR: u8 = b'h';
+pub(super) const ARRIVAL: u8 = b'a';
+pub(super) const CHANGE: u8 = b'c';
+pub(super) const BY_TIME: u8 = b't';
+pub(super) const BY_DEVICE: u8 = b'd';
+pub(super) const BY_ID: u8 = b'i';
+pub(super) const BY_PERSON: u8 = b'p';
+pub(super) const BY_KIND: u8 = b'k';
+pub(super) const LAST: u8 = b'l';
+pub(super) const OF_SHARD: u8 = b's';
+pub(super) const OF_DEVICE: u8 = b'o';
+pub(super) const OF_HOUR: u8 = b'h';
 const USAGE: u8 = b'u';
-pub(crate) const PURGE: u8 = b'x';
-pub(crate) const DELETED: u8 = b'z';
+pub(super) const PURGE: u8 = b'x';
+pub(super) const DELETED: u8 = b'z';
 pub(crate) const HELD: u8 = b'h';
-pub(crate) const GARBAGE: u8 = b'g';
+pub(super) const GARBAGE: u8 = b'g';
 
 /// A key, or the beginning of several. No name holds a 0.
 pub(crate) fn key(kind: u8, name: impl AsRef<str>, rest: &[u8]) -> Vec<u8> {
@@ -60,13 +60,13 @@ pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
 }
 
 /// The number with which a key ends.
-pub(crate) fn number_in(key: &[u8]) -> Result<u64, Refused> {
+pub(super) fn number_in(key: &[u8]) -> Result<u64, Refused> {
     let last = key.last_chunk().ok_or(Refused::Unreadable)?;
     Ok(u64::from_be_bytes(*last))
 }
 
 /// The file with which a key ends.
-pub(crate) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
+pub(super) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
     let last = key.last_chunk::<16>();
     let file = last.and_then(|last| FileId::from_bytes(last));
     file.ok_or(Refused::Unreadable)
@@ -76,7 +76,7 @@ pub(crate) fn held(file: FileId) -> Vec<u8> {
     [&[HELD][..], &file.to_bytes()].concat()
 }
 
-pub(crate) fn garbage_at(place: Place) -> Vec<u8> {
+pub(super) fn garbage_at(place: Place) -> Vec<u8> {
     let node = match place {
         Place::Node(NodeId(node)) => node,
         Place::Bucket => u64::MAX,
@@ -84,13 +84,8 @@ pub(crate) fn garbage_at(place: Place) -> Vec<u8> {
     numbered(GARBAGE, node)
 }
 
-pub(crate) fn garbage(file: MediaFile) -> Vec<u8> {
+pub(super) fn garbage(file: MediaFile) -> Vec<u8> {
     [garbage_at(file.place), file.id.to_bytes().to_vec()].concat()
-}
-
-/// A write that changes nothing: no row has this key.
-pub(crate) fn barrier() -> Write {
-    Write::delete(Table::Event, [0])
 }
 
 /// What has the events of a device follow it, in the commit that deletes it. They may be too many for that commit itself.
@@ -121,7 +116,7 @@ fn indexes(event: &Event) -> BTreeSet<Vec<u8>> {
     keys
 }
 
-pub(crate) fn of_hour(device: &DeviceId, time: Timestamp) -> Vec<u8> {
+pub(super) fn of_hour(device: &DeviceId, time: Timestamp) -> Vec<u8> {
     let hour = time.millis() / HOUR_MILLIS;
     key(OF_HOUR, device, &hour.to_be_bytes())
 }
@@ -196,18 +191,18 @@ impl<'a> Batch<'a> {
     }
 
     /// Whether the events of this name are of a device that was deleted.
-    pub(crate) fn is_purged(&self, device: &DeviceId) -> Result<bool, Refused> {
+    pub(super) fn is_purged(&self, device: &DeviceId) -> Result<bool, Refused> {
         self.has(Table::Event, key(PURGE, device, &[]))
     }
 
     /// Notes that an event is deleted, for an hour at least.
-    pub(crate) fn note_deleted(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
+    pub(super) fn note_deleted(&mut self, event: &Event, now: Timestamp) -> Result<(), Refused> {
         let key = deleted(now.millis() / HOUR_MILLIS, &event.device, &event.known.id);
         self.put(Table::Event, key, &now)
     }
 
     /// When an event was deleted, if that is still noted.
-    pub(crate) fn deleted_at(
+    pub(super) fn deleted_at(
         &self,
         device: &DeviceId,
         id: &EventId,
@@ -244,11 +239,11 @@ impl<'a> Batch<'a> {
     }
 
     /// The usage of a device; `None` before its first event under release 0.3.
-    pub(crate) fn usage(&self, device: &DeviceId) -> Result<Option<Usage>, Refused> {
+    pub(super) fn usage(&self, device: &DeviceId) -> Result<Option<Usage>, Refused> {
         self.get(key(USAGE, device, &[]))
     }
 
-    pub(crate) fn put_usage(&mut self, device: &DeviceId, usage: Usage) -> Result<(), Refused> {
+    pub(super) fn put_usage(&mut self, device: &DeviceId, usage: Usage) -> Result<(), Refused> {
         self.put(Table::Event, key(USAGE, device, &[]), &usage)
     }
 

@@ -1,37 +1,53 @@
 //! What nodes say to each other about the events of devices.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     event::{Event, EventId, FileId, Filter, MediaFile, Outcome, Part, Place, Position},
-    ids::{DeviceId, ShardId},
+    ids::{DeviceId, NodeId, ShardId},
     time::Timestamp,
 };
 
-/// A question to owners. The order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// To the owner of one shard.
-    Of(ShardId, Request),
-    /// Events of some shards, the latest first.
-    List {
-        /// Of which.
-        shards: Vec<ShardId>,
-        /// Which.
-        filter: Filter,
-        /// Before this one.
-        before: Option<Position>,
-        /// At most so many.
-        limit: u32,
-    },
-    /// How many events devices have since a time, as far as they are of these shards.
-    Counts(Vec<ShardId>, Vec<DeviceId>, Timestamp),
-    /// Some of the files at a place that events of these shards held, and hold no more.
-    Garbage(Vec<ShardId>, Place),
+use super::{owner, queries};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+    shard::Shard,
+};
+
+requests! {
+    pub enum EventRequest -> EventResponse {
+        Shard(EventCall) since V0_2,
+        List(ListEvents) since V0_2,
+        Count(CountEvents) since V0_2,
+        Garbage(ListGarbage) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum EventResponse {
+        /// It is committed.
+        Done(()),
+        /// It is committed; or there is no such device.
+        Written(Option<Written>),
+        /// Events.
+        Page(EventPage),
+        /// Numbers of events.
+        Counts(Vec<(DeviceId, u64)>),
+        /// Files that events hold.
+        Held(Vec<FileId>),
+        /// Files that none holds, and which shard says so.
+        Garbage(Vec<(ShardId, FileId)>),
+    }
 }
 
 /// What is wanted of one shard. Each may be asked twice. The order is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum EventOperation {
     /// Merges parts into the events of a device.
     Write(DeviceId, Vec<Part>),
     /// One event.
@@ -66,25 +82,86 @@ pub struct EventPage {
     pub next: Option<Position>,
 }
 
-/// An answer. The order is part of the format.
+/// To the owner of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// It is committed.
-    Done,
-    /// It is committed; or there is no such device.
-    Written(Option<Written>),
-    /// Events.
-    Page(EventPage),
-    /// Numbers of events.
-    Counts(Vec<(DeviceId, u64)>),
-    /// Files that events hold.
-    Held(Vec<FileId>),
-    /// Files that none holds, and which shard says so.
-    Garbage(Vec<(ShardId, FileId)>),
+pub struct EventCall {
+    pub shard: ShardId,
+    pub operation: EventOperation,
 }
 
-impl Ask {
-    pub(super) const fn is_change(&self) -> bool {
-        matches!(self, Self::Of(_, Request::Write(..) | Request::Delete(_)))
+impl Rpc for EventCall {
+    type Reply = EventResponse;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    fn is_write(&self) -> bool {
+        matches!(
+            self.operation,
+            EventOperation::Write(..) | EventOperation::Delete(_)
+        )
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
+        Box::pin(owner::of_shard(fleet, &shard, self.operation)).await
+    }
+}
+
+/// Events of some shards, the latest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListEvents {
+    /// Of which.
+    pub shards: Vec<ShardId>,
+    /// Which.
+    pub filter: Filter,
+    /// Before this one.
+    pub before: Option<Position>,
+    /// At most so many.
+    pub limit: u32,
+}
+
+impl Rpc for ListEvents {
+    type Reply = EventPage;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| {
+            queries::page(shards, &self.filter, self.before, self.limit as usize)
+        };
+        fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// How many events devices have since a time, as far as they are of these shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountEvents {
+    pub shards: Vec<ShardId>,
+    pub devices: Vec<DeviceId>,
+    pub since: Timestamp,
+}
+
+impl Rpc for CountEvents {
+    type Reply = Vec<(DeviceId, u64)>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| queries::counts(shards, self.devices, self.since);
+        fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// Some of the files at a place that events of these shards held, and hold no more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListGarbage {
+    pub shards: Vec<ShardId>,
+    pub place: Place,
+}
+
+impl Rpc for ListGarbage {
+    type Reply = Vec<(ShardId, FileId)>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| queries::garbage(shards, self.place);
+        fleet.read_all(&self.shards, read).await
     }
 }

@@ -10,7 +10,7 @@ use umbel_core::{
 
 use crate::ports::EventObserver;
 
-pub(super) struct ToSinks(pub(super) Arc<dyn SinkPort>);
+pub(crate) struct ToSinks(pub(crate) Arc<dyn SinkPort>);
 
 impl EventObserver for ToSinks {
     fn merged(&self, before: Option<&Event>, after: &Event) {

@@ -14,11 +14,13 @@ use umbel_core::{
 };
 use umbel_storage::{ledger::Ledger as _, table::Table};
 
-use super::{World, device, eventually, quick, wire::hex};
+use super::rpc::{
+    CountEvents, EventCall, EventOperation, EventRequest, EventResponse, ListEvents, ListGarbage,
+};
 use crate::{
     Config, EventPage, EventStore, Written,
     ports::Clock as _,
-    remote::events::{Ask, Request, Told},
+    tests::{World, device, eventually, quick, wire_format::hex},
 };
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -320,32 +322,46 @@ async fn rows_and_messages_keep_their_bytes() {
         events.first().map(Position::of),
     );
     let requests = [
-        Request::Write(a.clone(), vec![whole.clone()]),
-        Request::Get(a.clone(), whole.id),
-        Request::Arrivals(a.clone(), 1, 2),
-        Request::Changes(1, 2),
-        Request::Delete(vec![1]),
-        Request::Held(vec![file.id]),
-        Request::Collected(vec![file]),
+        EventOperation::Write(a.clone(), vec![whole.clone()]),
+        EventOperation::Get(a.clone(), whole.id),
+        EventOperation::Arrivals(a.clone(), 1, 2),
+        EventOperation::Changes(1, 2),
+        EventOperation::Delete(vec![1]),
+        EventOperation::Held(vec![file.id]),
+        EventOperation::Collected(vec![file]),
     ];
-    let asks = requests.map(|request| Ask::Of(shard, request)).into_iter();
+    let asks = requests
+        .map(|request| {
+            EventRequest::Shard(EventCall {
+                shard,
+                operation: request,
+            })
+        })
+        .into_iter();
     let asks = asks.chain([
-        Ask::List {
+        EventRequest::List(ListEvents {
             shards: vec![shard],
             filter: Filter::default(),
             before: next,
             limit: 9,
-        },
-        Ask::Counts(vec![shard], vec![a.clone()], at),
-        Ask::Garbage(vec![shard], Place::Bucket),
+        }),
+        EventRequest::Count(CountEvents {
+            shards: vec![shard],
+            devices: vec![a.clone()],
+            since: at,
+        }),
+        EventRequest::Garbage(ListGarbage {
+            shards: vec![shard],
+            place: Place::Bucket,
+        }),
     ]);
     let told = [
-        Told::Done,
-        Told::Written(Some(written)),
-        Told::Page(EventPage { events, next: None }),
-        Told::Counts(vec![(a, 1)]),
-        Told::Held(vec![file.id]),
-        Told::Garbage(vec![(shard, file.id)]),
+        EventResponse::Done(()),
+        EventResponse::Written(Some(written)),
+        EventResponse::Page(EventPage { events, next: None }),
+        EventResponse::Counts(vec![(a, 1)]),
+        EventResponse::Held(vec![file.id]),
+        EventResponse::Garbage(vec![(shard, file.id)]),
     ];
     let rows = [Table::Event, Table::Media]
         .map(|table| world.rows(table))

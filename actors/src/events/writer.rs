@@ -1,26 +1,24 @@
 //! The one who changes the events of a shard: decide, commit, then tell.
 
 use metrics::counter;
-use tokio::sync::MutexGuard;
 use umbel_core::{
     cluster::Release,
     device::Kind,
     event::{self, Event, FileId, MediaFile, Outcome, Part, Usage},
-    ids::{DeviceId, Term},
+    ids::DeviceId,
     time::Timestamp,
 };
-use umbel_storage::{
-    ledger::Refusal,
-    table::{Table, Write},
-};
+use umbel_storage::table::Table;
 
+use super::{
+    rows::{self, ARRIVAL, Batch, LAST, OF_DEVICE, OF_SHARD, PURGE, key, number_in},
+    rpc::Written,
+};
 use crate::{
-    event_rows::{self, ARRIVAL, Batch, LAST, OF_DEVICE, OF_SHARD, PURGE, key, number_in},
     feed::FleetEventKind,
     metrics::{DEVICE_EVENTS, quota_exceeded},
     model::Refused,
-    remote::events::Written,
-    shard::Shard,
+    shard::{Shard, writer::WriteGuard},
 };
 
 /// Events or files that go in one turn, so that devices get theirs in between.
@@ -29,8 +27,7 @@ pub(super) const REMOVALS_MAX: usize = 500;
 /// A turn at the events of a shard.
 pub(super) struct Writer<'a> {
     shard: &'a Shard,
-    term: Term,
-    is_in_doubt: MutexGuard<'a, bool>,
+    guard: WriteGuard<'a>,
     pub(super) batch: Batch<'a>,
     /// Events before and after what is not committed yet.
     merged: Vec<(Option<Event>, Event)>,
@@ -38,37 +35,16 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) async fn of(shard: &'a Shard) -> Result<Self, Refused> {
-        let is_in_doubt = shard.events.enter().await?;
-        let mut writer = Self {
+        Ok(Self {
             shard,
-            term: shard.term()?,
-            is_in_doubt,
+            guard: shard.events.lock(shard).await?,
             batch: Batch::new(shard.rows()),
             merged: Vec::new(),
-        };
-        if *writer.is_in_doubt {
-            // What is committed after it settles it.
-            writer.propose(vec![event_rows::barrier()]).await?;
-        }
-        Ok(writer)
-    }
-
-    async fn propose(&mut self, writes: Vec<Write>) -> Result<(), Refused> {
-        // It stays set if the asker goes away during the commit.
-        let was_in_doubt = std::mem::replace(&mut *self.is_in_doubt, true);
-        let ledger = &self.shard.common.ledger;
-        let outcome = ledger.propose(self.shard.id, self.term, writes).await;
-        *self.is_in_doubt = outcome.is_err_and(|why| was_in_doubt || why == Refusal::Unknown);
-        Ok(outcome?)
+        })
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), Refused> {
-        let writes = self.batch.take();
-        if writes.is_empty() {
-            // A read is only true if this node is still the owner after it was made.
-            return self.shard.still(self.term);
-        }
-        self.propose(writes).await?;
+        self.guard.commit(self.batch.take()).await?;
         let common = &self.shard.common;
         let observers = common.feed.event_observers.read();
         for (before, after) in self.merged.drain(..) {
@@ -100,7 +76,7 @@ impl<'a> Writer<'a> {
         let record = self.batch.rows.device(&device.clone().into())?;
         let record = record.filter(|record| record.kind == Kind::Device);
         let Some(made_at) = record.map(|record| record.created_at) else {
-            return self.shard.still(self.term).map(|()| None);
+            return self.guard.ensure_term().map(|()| None);
         };
         // A new device does not inherit the events of one that had its name.
         if self.batch.is_purged(device)? && self.purge(device).await? {
@@ -206,16 +182,16 @@ impl<'a> Writer<'a> {
     pub(super) fn held(&self, files: Vec<FileId>) -> Result<Vec<FileId>, Refused> {
         let mut held = Vec::new();
         for file in files {
-            if self.batch.has(Table::Media, event_rows::held(file))? {
+            if self.batch.has(Table::Media, rows::held(file))? {
                 held.push(file);
             }
         }
-        self.shard.still(self.term).map(|()| held)
+        self.guard.ensure_term().map(|()| held)
     }
 
     pub(super) async fn collected(mut self, files: Vec<MediaFile>) -> Result<(), Refused> {
         for file in files {
-            self.batch.delete(Table::Media, event_rows::garbage(file));
+            self.batch.delete(Table::Media, rows::garbage(file));
         }
         self.commit().await
     }

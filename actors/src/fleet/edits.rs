@@ -5,12 +5,13 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
 };
 
-use super::{LocalFleet, query, unexpected};
+use super::{LocalFleet, unexpected};
 use crate::{
     device::Work,
     metrics::CommandKind,
     model::{DeviceView, EditError},
-    remote::Call,
+    rpc::Call,
+    search::query,
 };
 
 impl LocalFleet {

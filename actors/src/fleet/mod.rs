@@ -1,26 +1,10 @@
 //! The devices of this node: commands to their actors, reads that wake nobody, and answers to other nodes. Senders, actors
 //! and locks never leave this crate.
 
-pub(crate) mod alerts;
-pub(crate) mod audit;
-pub(crate) mod certificates;
-mod configuration;
-mod controllers;
 mod edits;
-pub(crate) mod events;
-mod heartbeats;
-pub(crate) mod kv;
-pub(crate) mod list_sync;
-mod lists;
-mod map;
-pub(crate) mod query;
-mod reports;
-mod resync;
-pub(crate) mod running;
-mod serve;
-pub(crate) mod site_sync;
-mod sorted;
-mod tally;
+pub(crate) mod lifecycle;
+mod operations;
+pub(crate) mod rpc;
 
 use std::sync::Arc;
 
@@ -32,21 +16,23 @@ use umbel_core::{
     shadow::{self, Request, ShadowError},
 };
 
-pub(crate) use self::serve::{is_device, serve};
 use crate::{
-    bookkeeping::{alarms::Alarm, congestion::PATIENCE},
-    device::{Answer, Work, telling::Telling},
+    bookkeeping::{congestion::PATIENCE, timers::Alarm},
+    device::{Answer, Work, publish::Telling},
     feed::{Events, FleetEventKind},
     metrics::{self, CommandKind},
     model::{DeviceView, NamedPage, Refused},
-    remote::Call,
+    rpc::Call,
+    search::query,
     shard::{
         Shard,
         common::Common,
         slot::{Mode, Slot},
     },
-    upkeep::recover::{self, Recovered},
+    upkeep::recovery::{self, Recovered},
 };
+
+pub(crate) use self::operations::is_device;
 
 /// Every device and application of this node, by name. Cheap to clone.
 #[derive(Clone)]
@@ -61,7 +47,7 @@ impl LocalFleet {
     pub async fn recover(&self) -> Recovered {
         let mut total = Recovered::default();
         for shard in self.shards.iter() {
-            total += recover::shard(shard).await;
+            total += recovery::shard(shard).await;
         }
         self.common.serve();
         let Recovered {

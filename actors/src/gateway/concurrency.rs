@@ -26,14 +26,14 @@ const ENDS_MAX: usize = 256;
 const SHARD_ENDS_MIN: usize = 2;
 
 /// The turns of a gateway, by shard.
-pub(super) struct Turns {
+pub(crate) struct Turns {
     shards: Vec<CongestionWindow>,
     patience: Duration,
 }
 
 impl Turns {
     /// For connects.
-    pub(super) fn of_connects(shards: usize) -> Self {
+    pub(crate) fn of_connects(shards: usize) -> Self {
         let each = each(CONNECTS_MAX, shards, SHARD_MIN);
         let sizes = Sizes {
             min: 1,
@@ -44,7 +44,7 @@ impl Turns {
     }
 
     /// For ends of connections.
-    pub(super) fn of_ends(shards: usize) -> Self {
+    pub(crate) fn of_ends(shards: usize) -> Self {
         Self::new(shards, Sizes::fixed(each(ENDS_MAX, shards, SHARD_ENDS_MIN)))
     }
 
@@ -56,7 +56,7 @@ impl Turns {
     }
 
     /// Waits for a turn.
-    pub(super) async fn take(&self, shard: ShardId) -> Result<Option<Turn<'_>>, Refused> {
+    pub(crate) async fn take(&self, shard: ShardId) -> Result<Option<Turn<'_>>, Refused> {
         let Some(turns) = self.shards.get(usize::from(shard.0)) else {
             return Ok(None);
         };
@@ -65,7 +65,7 @@ impl Turns {
     }
 
     /// A turn, if one is free.
-    pub(super) fn try_take(&self, shard: ShardId) -> Option<Turn<'_>> {
+    pub(crate) fn try_take(&self, shard: ShardId) -> Option<Turn<'_>> {
         self.shards.get(usize::from(shard.0))?.try_take()
     }
 }

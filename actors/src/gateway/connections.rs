@@ -15,11 +15,8 @@ use umbel_core::{
     time::Tick,
 };
 
-use super::pulse::Beat;
-use crate::{
-    metrics::Totals,
-    remote::{Digest, Hold},
-};
+use super::{activity::Beat, digest::Digest, rpc::Hold};
+use crate::metrics::Totals;
 
 /// Connects of one shard that were given up and are remembered one by one. Beyond, the whole shard is compared instead.
 const DOUBTS_MAX: usize = 4_096;
@@ -89,28 +86,28 @@ fn shrink<V>(map: &mut HashMap<ClientId, V>) {
 }
 
 /// The table, by shard.
-pub(super) struct Gateway(Vec<Mutex<Clients>>);
+pub(crate) struct Gateway(Vec<Mutex<Clients>>);
 
 /// What the gateway holds of one shard.
 #[derive(Default)]
-pub(super) struct Held {
-    pub(super) connected: Vec<(ClientId, SessionEpoch)>,
-    pub(super) opening: Vec<ClientId>,
-    pub(super) ended: Vec<(ClientId, Disconnect)>,
+pub(crate) struct Held {
+    pub(crate) connected: Vec<(ClientId, SessionEpoch)>,
+    pub(crate) opening: Vec<ClientId>,
+    pub(crate) ended: Vec<(ClientId, Disconnect)>,
 }
 
 /// A connection is being opened, until this is dropped.
-pub(super) struct Opening<'a> {
+pub(crate) struct Opening<'a> {
     clients: &'a Mutex<Clients>,
     client: &'a ClientId,
 }
 
 /// An owner was told that the connection is not held: its client has to be told, too.
 #[derive(Debug)]
-pub(super) struct Disclaimed;
+pub(crate) struct Disclaimed;
 
 impl Gateway {
-    pub(super) fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         Self((0..shards.max(1)).map(|_| Mutex::default()).collect())
     }
 
@@ -121,14 +118,14 @@ impl Gateway {
     }
 
     /// A client is about to be given a session. From now on no owner may call it unknown here.
-    pub(super) fn opening<'a>(&'a self, shard: ShardId, client: &'a ClientId) -> Opening<'a> {
+    pub(crate) fn opening<'a>(&'a self, shard: ShardId, client: &'a ClientId) -> Opening<'a> {
         let clients = self.clients(shard);
         clients.lock().entry(client).opening += 1;
         Opening { clients, client }
     }
 
     /// A connection ended. False: a newer one of the client is here, so the end means nothing any more.
-    pub(super) fn end(&self, shard: ShardId, client: &ClientId, end: Disconnect) -> bool {
+    pub(crate) fn end(&self, shard: ShardId, client: &ClientId, end: Disconnect) -> bool {
         let mut clients = self.clients(shard).lock();
         let known = clients.others.get(client);
         let ended = known.and_then(|entry| Some(entry.ended.as_ref()?.epoch));
@@ -141,7 +138,7 @@ impl Gateway {
     }
 
     /// The owner has recorded the end of this connection, or knows a newer one.
-    pub(super) fn recorded(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
+    pub(crate) fn recorded(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         self.clients(shard).lock().change(client, |entry| {
             if entry.ended.as_ref().is_some_and(|end| end.epoch <= epoch) {
                 entry.ended = None;
@@ -150,7 +147,7 @@ impl Gateway {
     }
 
     /// A connection is given up without an end.
-    pub(super) fn forget(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
+    pub(crate) fn forget(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
         let mut clients = self.clients(shard).lock();
         if clients.epoch(client).is_some_and(|open| open <= epoch) {
             clients.open.remove(client);
@@ -158,13 +155,13 @@ impl Gateway {
     }
 
     /// Whether this very connection is held.
-    pub(super) fn holds(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> bool {
+    pub(crate) fn holds(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> bool {
         self.clients(shard).lock().epoch(client) == Some(epoch)
     }
 
     /// What is to be said to an owner that asks for this very connection. Whoever is not told that it is held may give
     /// it to somebody else: one that is being opened, and whose epoch is still on its way here, is not opened any more.
-    pub(super) fn hold(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> Hold {
+    pub(crate) fn hold(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) -> Hold {
         let mut clients = self.clients(shard).lock();
         if clients.epoch(client) == Some(epoch) {
             return Hold::Held;
@@ -183,7 +180,7 @@ impl Gateway {
 
     /// Connects that were given up and that no owner has looked at since, or not since `sure_after` later: until then a
     /// command may be on its way.
-    pub(super) fn doubts(
+    pub(crate) fn doubts(
         &self,
         shard: ShardId,
         (now, sure_after): (Instant, Duration),
@@ -216,13 +213,13 @@ impl Gateway {
     }
 
     /// Whether a connection of the client is held or being opened.
-    pub(super) fn knows(&self, shard: ShardId, client: &ClientId) -> bool {
+    pub(crate) fn knows(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
         clients.open.contains_key(client) || clients.others.contains_key(client)
     }
 
     /// What [`Self::held`] comes to: the digest of open connections, and the other clients of which something is known.
-    pub(super) fn summary(&self, shard: ShardId) -> (Digest, Vec<ClientId>) {
+    pub(crate) fn summary(&self, shard: ShardId) -> (Digest, Vec<ClientId>) {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
         let open = open.map(|(client, (epoch, _))| Digest::of(client, *epoch));
@@ -231,7 +228,7 @@ impl Gateway {
         (open.sum(), others.cloned().collect())
     }
 
-    pub(super) fn held(&self, shard: ShardId) -> Held {
+    pub(crate) fn held(&self, shard: ShardId) -> Held {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
         let mut held = Held {
@@ -252,7 +249,7 @@ impl Gateway {
     }
 
     /// Ends that no owner has recorded yet.
-    pub(super) fn ends(&self, shard: ShardId, max: usize) -> Vec<(ClientId, Disconnect)> {
+    pub(crate) fn ends(&self, shard: ShardId, max: usize) -> Vec<(ClientId, Disconnect)> {
         let clients = self.clients(shard).lock();
         let ends = clients.others.iter().filter_map(|(client, entry)| {
             let end = entry.ended.as_ref()?;
@@ -262,7 +259,7 @@ impl Gateway {
     }
 
     /// Who was heard of since this was last asked, and how many milliseconds ago.
-    pub(super) fn touched(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
+    pub(crate) fn touched(&self, shard: ShardId, now: Tick) -> Vec<(ClientId, u32)> {
         let clients = self.clients(shard).lock();
         let touched = clients.open.iter().filter_map(|(client, (_, beat))| {
             let heard = beat.take()?;
@@ -272,7 +269,7 @@ impl Gateway {
         touched.collect()
     }
 
-    pub(super) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         let mut totals = Totals::default();
         for clients in &self.0 {
             let clients = clients.lock();
@@ -288,14 +285,14 @@ impl Gateway {
 
 impl Opening<'_> {
     /// The end of the client's connection before, which the owner may not have heard of.
-    pub(super) fn ended(&self) -> Option<Disconnect> {
+    pub(crate) fn ended(&self) -> Option<Disconnect> {
         let clients = self.clients.lock();
         let ended = clients.others.get(self.client)?.ended.as_ref()?;
         Some(**ended)
     }
 
     /// The session is open. What was held of the client before is over, and so is what was given up.
-    pub(super) fn opened(&self, epoch: SessionEpoch, now: Tick) -> Result<Arc<Beat>, Disclaimed> {
+    pub(crate) fn opened(&self, epoch: SessionEpoch, now: Tick) -> Result<Arc<Beat>, Disclaimed> {
         let mut clients = self.clients.lock();
         let entry = clients.entry(self.client);
         if epoch <= entry.disclaimed {
@@ -317,7 +314,7 @@ impl Opening<'_> {
     }
 
     /// The connect is given up, and may be recorded. False: too many are, so this one is not remembered.
-    pub(super) fn doubt(&self, now: Instant) -> bool {
+    pub(crate) fn doubt(&self, now: Instant) -> bool {
         let mut clients = self.clients.lock();
         let has_room = clients.others.len() < DOUBTS_MAX
             || clients

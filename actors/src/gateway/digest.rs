@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use umbel_core::ids::{ClientId, SessionEpoch, ShardId, Term};
+use umbel_core::ids::{ClientId, SessionEpoch};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Of a set of connections: the sum of their hashes, so that order does not matter and one is added or taken out alone.
@@ -40,20 +40,4 @@ impl Sum for Digest {
     fn sum<I: Iterator<Item = Self>>(digests: I) -> Self {
         digests.fold(Self::default(), Add::add)
     }
-}
-
-/// What a gateway holds of one shard, in short. If the owner has something else, a [`super::Resync`] follows.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
-    /// Of which shard.
-    pub shard: ShardId,
-    /// For the owner of this term and no other.
-    pub term: Term,
-    /// The gateway's life.
-    pub boot: u64,
-    /// Of all open connections.
-    pub open: Digest,
-    /// Clients without one that may be recorded with this gateway: their connect is under way or was given up, or their end
-    /// is not recorded yet. The gateway tells of each by itself. Each is named once.
-    pub unsettled: Vec<ClientId>,
 }

@@ -3,7 +3,7 @@
 //! A connect is committed by the owner, and the gateway that asked for it may never hear of that: it gave up, its lease
 //! ran out, the answer was lost. What is recorded then is a connection that nobody has, and its client is told to come
 //! again. If it did so by taking that connection over, everybody would hear that it was thrown out, and get its will.
-//! So the owner asks first, and a gateway that gave a connect up has it looked at ([`Verb::Review`]).
+//! So the owner asks first, and a gateway that gave a connect up has it looked at ([`ReviewConnects`]).
 
 use std::{collections::HashSet, time::Duration};
 
@@ -11,16 +11,16 @@ use tokio::time::Instant;
 use tracing::debug;
 use umbel_core::ids::{ClientId, SessionEpoch, ShardId};
 
-use super::Inner;
+use super::rpc::{GetConnectionState, Hold, ReviewConnects};
 use crate::{
     bookkeeping::{incarnations::Life, wills::WillId},
     ports::BoxFuture,
-    remote::{Answer, Hold, Verb},
+    router::Inner,
     shard::gateways::Gateways,
 };
 
 /// A gateway says within this what it holds: a look into a table. A connect waits for it, and is given up itself after
-/// twice as long ([`super::Timing::deadline`]).
+/// twice as long ([`crate::router::Timing::deadline`]).
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
 impl Gateways for Inner {
@@ -50,14 +50,14 @@ impl Gateways for Inner {
             if !life.is_known() {
                 return Some(Hold::Held);
             }
-            let verb = Verb::Holds {
+            let request = GetConnectionState {
                 client: client.clone(),
                 epoch,
             };
-            match self.peers.ask(life.node, &verb, ASK_WITHIN).await {
-                Ok(Answer::Held(hold)) => Some(hold),
-                Ok(answer) => {
-                    debug!(%client, ?answer, "unexpected reply to a connection query");
+            match self.call_node(life.node, request, ASK_WITHIN).await {
+                Ok(Ok(hold)) => Some(hold),
+                Ok(Err(why)) => {
+                    debug!(%client, error = %why, "a gateway rejected a connection query");
                     None
                 },
                 Err(why) => {
@@ -74,13 +74,10 @@ impl Gateways for Inner {
 }
 
 /// Has connects looked at that this node gave up.
-pub(super) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
-    let Some(of) = inner.fleet.numbered(shard) else {
-        return;
-    };
+pub(crate) async fn review(inner: &Inner, shard: ShardId, clients: Vec<ClientId>) {
     let asked = (Instant::now(), inner.timing.sure_after);
-    let verb = Verb::Review { shard, clients };
-    if let Ok(Answer::Recorded(settled)) = inner.route(&of, verb).await {
+    let request = ReviewConnects { shard, clients };
+    if let Ok(settled) = inner.call(request).await {
         for client in settled {
             inner.gateway.reviewed(shard, &client, asked);
         }

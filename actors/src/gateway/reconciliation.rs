@@ -21,12 +21,11 @@ use umbel_core::{
 use umbel_storage::nodes::{Boot, Owner, Reach};
 
 use super::{
-    Inner,
-    comparison::{self, Manner, PART, settle},
-    forwarding, frames, held_connections,
-    route::Way,
+    held_connections,
+    resync_client::{self, Manner, PART, settle},
+    rpc::{RecordActivity, RecordDisconnects},
 };
-use crate::remote::{Answer, Verb};
+use crate::{controllers::frames, router::Inner, rpc::route::Way, streams::forwarding};
 
 /// How often the rounds look around if nothing happens.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -56,7 +55,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    pub(super) fn start(inner: Arc<Inner>) -> Self {
+    pub(crate) fn start(inner: Arc<Inner>) -> Self {
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
         tokio::spawn(frames::run(Arc::clone(&inner), stopped.clone()));
@@ -289,7 +288,7 @@ impl Round {
             term: with.term,
         };
         self.errands.spawn(async move {
-            let is_complete = comparison::compare(&inner, shard, owner, manner).await;
+            let is_complete = resync_client::compare(&inner, shard, owner, manner).await;
             inner.meters.compared(is_complete);
             Done::Compared {
                 shard,
@@ -371,10 +370,10 @@ impl Round {
         }
         for (node, clients) in touched {
             for part in clients.chunks(PART) {
-                let verb = Verb::Touched {
+                let request = RecordActivity {
                     clients: part.to_vec(),
                 };
-                if let Err(why) = inner.peers.tell(node, &verb) {
+                if let Err(why) = inner.notify(node, request) {
                     debug!(error = %why, "cannot report client activity");
                     break;
                 }
@@ -422,14 +421,11 @@ impl Round {
 
 /// Tells an owner of ends that it has not recorded; true if it recorded any.
 async fn tell(inner: &Inner, shard: ShardId, ends: Vec<(ClientId, Disconnect)>) -> bool {
-    let Some(of) = inner.fleet.numbered(shard) else {
-        return false;
-    };
-    let verb = Verb::Ended {
+    let request = RecordDisconnects {
         shard,
         ends: ends.clone(),
     };
-    let Ok(Answer::Recorded(recorded)) = inner.route(&of, verb).await else {
+    let Ok(recorded) = inner.call(request).await else {
         return false;
     };
     settle(inner, shard, &ends, &recorded);

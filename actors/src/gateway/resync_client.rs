@@ -8,17 +8,17 @@ use std::{
 
 use tracing::debug;
 use umbel_core::{
-    cluster::Release,
     device::Disconnect,
     ids::{ClientId, NodeId, ShardId},
 };
 use umbel_storage::{PeerError, nodes::Owner};
 
-use super::Inner;
+use super::rpc::{CompareDigest, DigestMatches, Over, Resync};
 use crate::{
-    fleet,
+    model::Refused,
     ports::EvictReason,
-    remote::{Answer, Over, Resync, Summary, Verb},
+    router::Inner,
+    rpc::{WireRequest, server},
 };
 
 /// Clients in one part of a comparison, or in one report: 40 bytes each.
@@ -28,15 +28,15 @@ const PART_WITHIN: Duration = Duration::from_secs(5);
 
 /// How a comparison goes about it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Manner {
+pub(crate) struct Manner {
     /// Something may be wrong that a summary does not show: all connections are named in any case.
-    pub(super) is_thorough: bool,
+    pub(crate) is_thorough: bool,
     /// The last one did not come to an end.
-    pub(super) has_failed: bool,
+    pub(crate) has_failed: bool,
 }
 
 /// Says what this node holds of a shard, and ends what the owner calls over; true when all was said and taken.
-pub(super) async fn compare(
+pub(crate) async fn compare(
     inner: &Arc<Inner>,
     shard: ShardId,
     owner: Owner,
@@ -47,8 +47,8 @@ pub(super) async fn compare(
         && let Some(summary) = summary(inner, shard, owner)
     {
         match ask(inner, owner.node, summary).await {
-            Ok(Answer::Agrees(true)) => return true,
-            Ok(Answer::Agrees(false)) => is_heard = true,
+            Ok(Ok(DigestMatches(true))) => return true,
+            Ok(Ok(DigestMatches(false))) => is_heard = true,
             // It has no word for it.
             Err(PeerError::Refused { .. }) => {},
             Ok(_) | Err(_) => return false,
@@ -91,36 +91,41 @@ pub(super) async fn compare(
 }
 
 /// The summary of a shard, if all nodes know what that is and it fits one part.
-fn summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Verb> {
-    if inner.nodes.oldest_release() < Release::V0_2 {
+fn summary(inner: &Inner, shard: ShardId, owner: Owner) -> Option<Box<CompareDigest>> {
+    if !inner.supports::<Box<CompareDigest>>() {
         return None;
     }
     let (open, unsettled) = inner.gateway.summary(shard);
     (unsettled.len() <= PART).then(|| {
-        Verb::Summary(Box::new(Summary {
+        Box::new(CompareDigest {
             shard,
             term: owner.term,
             boot: inner.boot,
             open,
             unsettled,
-        }))
+        })
     })
 }
 
-async fn ask(inner: &Inner, owner: NodeId, verb: Verb) -> Result<Answer, PeerError> {
+async fn ask<R: WireRequest>(
+    inner: &Inner,
+    owner: NodeId,
+    request: R,
+) -> Result<Result<R::Reply, Refused>, PeerError> {
     if owner == inner.me {
-        return Ok(fleet::serve(&inner.fleet, inner.me, verb).await);
+        let response = server::serve(&inner.fleet, inner.me, request.into_request());
+        return Ok(response.await.into_reply::<R>());
     }
-    let answer = inner.peers.ask(owner, &verb, PART_WITHIN).await;
-    answer.inspect_err(|why| debug!(error = %why, "cannot send a reconciliation request"))
+    let response = inner.call_node(owner, request, PART_WITHIN).await;
+    response.inspect_err(|why| debug!(error = %why, "cannot send a reconciliation request"))
 }
 
 /// Says one part to an owner; true when it was taken.
 async fn compare_part(inner: &Arc<Inner>, owner: NodeId, part: Resync) -> bool {
     let (shard, ends) = (part.shard, part.ended.clone());
-    let answer = ask(inner, owner, Verb::Resync(Box::new(part))).await;
-    let Ok(Answer::Resynced(resynced)) = answer else {
-        debug!(%shard, ?answer, "the owner did not reconcile connections");
+    let response = ask(inner, owner, Box::new(part)).await;
+    let Ok(Ok(resynced)) = response else {
+        debug!(%shard, ?response, "the owner did not reconcile connections");
         return false;
     };
     settle(inner, shard, &ends, &resynced.recorded);
@@ -147,7 +152,7 @@ fn end(inner: &Inner, shard: ShardId, over: &Over) {
 }
 
 /// Forgets the ends that an owner has recorded.
-pub(super) fn settle(
+pub(crate) fn settle(
     inner: &Inner,
     shard: ShardId,
     ends: &[(ClientId, Disconnect)],

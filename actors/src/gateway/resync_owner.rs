@@ -7,18 +7,22 @@ use umbel_core::{
     ids::{ClientId, NodeId, SessionEpoch},
 };
 
-use super::LocalFleet;
+use super::rpc::{CompareDigest, Over, Resync, Resynced};
 use crate::{
     bookkeeping::incarnations::{self, Life, Verdict},
     device::Work,
+    fleet::LocalFleet,
     metrics::CommandKind,
     model::Refused,
-    remote::{Answer, Over, Resync, Resynced, Summary},
     shard::Shard,
 };
 
 /// Whether a gateway holds just the connections that are recorded with it, all online. Then it has answered for them.
-pub(super) fn agrees(fleet: &LocalFleet, from: NodeId, summary: &Summary) -> Result<bool, Refused> {
+pub(crate) fn agrees(
+    fleet: &LocalFleet,
+    from: NodeId,
+    summary: &CompareDigest,
+) -> Result<bool, Refused> {
     let shard = fleet.numbered(summary.shard).ok_or(Refused::NotOwner)?;
     shard.still(summary.term)?;
     let life = Life {
@@ -41,19 +45,7 @@ pub(super) fn agrees(fleet: &LocalFleet, from: NodeId, summary: &Summary) -> Res
     Ok(agrees)
 }
 
-/// Compares one part. The shard is known and served here, or was a moment ago.
-pub(super) async fn serve(fleet: &LocalFleet, from: NodeId, part: Resync) -> Answer {
-    let Some(shard) = fleet.numbered(part.shard) else {
-        return Answer::NotOwner { hint: None };
-    };
-    match compare(fleet, &shard, from, part).await {
-        Ok(resynced) => Answer::Resynced(resynced),
-        Err(Refused::NotOwner) => Answer::NotOwner { hint: None },
-        Err(why) => Answer::Refused(why),
-    }
-}
-
-async fn compare(
+pub(super) async fn compare(
     fleet: &LocalFleet,
     shard: &Arc<Shard>,
     from: NodeId,

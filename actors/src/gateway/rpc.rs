@@ -1,41 +1,54 @@
-//! What questions between nodes carry. The rules for changing it are those of [`super::Verb`].
+//! Requests between the gateway of a client and the owner of its shard.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    audit,
-    device::{Connect, Disconnect},
-    ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShardId, Term},
-    query::Query,
+    device::{Connect, Disconnect, Opened},
+    ids::{ClientId, NodeId, SessionEpoch, ShardId, Term},
 };
 
-use crate::model::Filter;
+use super::{digest::Digest, resync_owner};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    rpc::{Call, Rpc, Target},
+};
 
-/// The name of one command of one gateway: the same however often it is sent.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct RequestId {
-    /// Who asks.
-    pub gateway: NodeId,
-    /// In which life.
-    pub boot: u64,
-    /// Rises with each command of that life.
-    pub number: u64,
+/// What an owner says to a part of a comparison.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resynced {
+    /// Connections that are over, though the gateway holds them.
+    pub over: Vec<Over>,
+    /// Whose ends are recorded now.
+    pub recorded: Vec<ClientId>,
+    /// The owner could not take it all: begin again a little later.
+    pub is_incomplete: bool,
 }
 
-/// One sending of a command that changes something.
+/// A connection that its gateway has to end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Over {
+    /// Whose.
+    pub client: ClientId,
+    /// Which.
+    pub epoch: SessionEpoch,
+    /// A newer connection took over, elsewhere or here.
+    pub by_newer: bool,
+}
+
+/// What a gateway says of a connection that is recorded as its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
-    /// Of the command.
-    pub id: RequestId,
-    /// It was sent before, and may have been applied.
-    pub again: bool,
+pub enum Hold {
+    /// It holds it.
+    Held,
+    /// It does not, and never will.
+    Not,
+    /// It is over, and its owner was to be told.
+    Ended(Disconnect),
 }
 
 /// A session to open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Opening {
+pub struct OpenSession {
     /// The sending.
     pub call: Call,
     /// Who.
@@ -46,26 +59,89 @@ pub struct Opening {
     pub ended: Option<Disconnect>,
 }
 
-/// What operators change.
+impl Rpc for OpenSession {
+    type Reply = Opened;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.client.as_str())
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    fn mark_retry(&mut self) {
+        self.call.again = true;
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        if let Some(end) = self.ended {
+            fleet.end(&self.client, end).await?;
+        }
+        let opened = fleet
+            .open(&self.client, self.connect, Some(self.call))
+            .await?;
+        fleet.touched_slot(&self.client);
+        Ok(opened)
+    }
+}
+
+/// Connections ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Edit {
-    /// List a device.
-    Create {
-        /// Attributes, as a merge patch of none.
-        patch: Bytes,
-    },
-    /// Change what is said of it.
-    SetAttributes {
-        /// JSON merge patch.
-        patch: Bytes,
-        /// The revision it must have.
-        if_match: Option<u64>,
-    },
-    /// Delete it.
-    Delete {
-        /// The revision it must have.
-        if_match: Option<u64>,
-    },
+pub struct RecordDisconnects {
+    /// In which shard.
+    pub shard: ShardId,
+    /// Which.
+    pub ends: Vec<(ClientId, Disconnect)>,
+}
+
+impl Rpc for RecordDisconnects {
+    type Reply = Vec<ClientId>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(fleet.end_all(self.shard, self.ends).await)
+    }
+}
+
+/// A connection is given up without a word, so that its client can come back elsewhere within its grace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkConnectionLost {
+    /// Whose.
+    pub client: ClientId,
+    /// Which.
+    pub epoch: SessionEpoch,
+}
+
+impl Rpc for MarkConnectionLost {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.client.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.lost(&self.client, self.epoch).await
+    }
+}
+
+/// Clients that were heard of lately, and how many milliseconds ago.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordActivity {
+    /// Them.
+    pub clients: Vec<(ClientId, u32)>,
+}
+
+impl Rpc for RecordActivity {
+    type Reply = ();
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.touched(self.clients);
+        Ok(())
+    }
 }
 
 /// A part of what a gateway holds of one shard, for the owner to compare with what is recorded.
@@ -91,65 +167,120 @@ pub struct Resync {
     pub ended: Vec<(ClientId, Disconnect)>,
 }
 
-/// What an owner says to a part of a comparison.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resynced {
-    /// Connections that are over, though the gateway holds them.
-    pub over: Vec<Over>,
-    /// Whose ends are recorded now.
-    pub recorded: Vec<ClientId>,
-    /// The owner could not take it all: begin again a little later.
-    pub is_incomplete: bool,
+impl Rpc for Resync {
+    type Reply = Resynced;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.numbered(self.shard).ok_or(Refused::NotOwner)?;
+        resync_owner::compare(fleet, &shard, from, self).await
+    }
 }
 
-/// A connection that its gateway has to end.
+/// What a gateway holds of one shard, in short. If the owner has something else, a [`Resync`] follows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Over {
+pub struct CompareDigest {
+    /// Of which shard.
+    pub shard: ShardId,
+    /// For the owner of this term and no other.
+    pub term: Term,
+    /// The gateway's life.
+    pub boot: u64,
+    /// Of all open connections.
+    pub open: Digest,
+    /// Clients without one that may be recorded with this gateway: their connect is under way or was given up, or their end
+    /// is not recorded yet. The gateway tells of each by itself. Each is named once.
+    pub unsettled: Vec<ClientId>,
+}
+
+/// Whether the owner's records have the gateway's digest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DigestMatches(pub bool);
+
+impl Rpc for CompareDigest {
+    type Reply = DigestMatches;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        resync_owner::agrees(fleet, from, &self).map(DigestMatches)
+    }
+}
+
+/// Of a gateway: whether it holds a connection. One that it does not hold it never will.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetConnectionState {
     /// Whose.
     pub client: ClientId,
     /// Which.
     pub epoch: SessionEpoch,
-    /// A newer connection took over, elsewhere or here.
-    pub by_newer: bool,
 }
 
-/// A question for a page of devices that a query wants.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Find {
-    /// Of which shards.
-    pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
-    pub filter: Filter,
-    /// Which of these.
-    pub query: Query,
-    /// After this one.
-    pub after: Option<DeviceId>,
-    /// At most so many.
-    pub limit: u32,
+impl Rpc for GetConnectionState {
+    type Reply = Hold;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let gateways = fleet.common.gateways().ok_or(Refused::Stopping)?;
+        Ok(gateways.held_here(&self.client, self.epoch).await)
+    }
 }
 
-/// A question for numbers of devices.
+/// Connects were given up by the gateway that asks, and may be recorded: the owner looks whether the gateway holds
+/// what is recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Count {
-    /// Of which shards.
-    pub shards: Vec<ShardId>,
-    /// Which. Its query travels by itself.
-    pub filter: Filter,
-    /// Which of these.
-    pub query: Option<Query>,
-    /// The name of the field by whose values they are counted, too.
-    pub by: Option<String>,
+pub struct ReviewConnects {
+    /// In which shard.
+    pub shard: ShardId,
+    /// Whose.
+    pub clients: Vec<ClientId>,
 }
 
-/// A look into the audit log.
+impl Rpc for ReviewConnects {
+    type Reply = Vec<ClientId>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(fleet.review(self.shard, from, self.clients).await)
+    }
+}
+
+/// Of every node: which of these wills it published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
-    /// In which shards.
-    pub shards: Vec<ShardId>,
-    /// Which entries.
-    pub filter: audit::Filter,
-    /// Before this one.
-    pub before: Option<audit::Stamp>,
-    /// At most so many.
-    pub limit: u32,
+pub struct FindPublishedWills {
+    /// By client and connection.
+    pub wills: Vec<(ClientId, SessionEpoch)>,
+}
+
+impl Rpc for FindPublishedWills {
+    type Reply = Vec<(ClientId, SessionEpoch)>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(fleet.common.wills.which_went_out(self.wills).await)
+    }
+}
+
+/// Something was refused to a client, or its connection failed: for its record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordClientError {
+    /// Whose.
+    pub client: ClientId,
+    /// What, for people.
+    pub message: String,
+}
+
+impl Rpc for RecordClientError {
+    type Reply = ();
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.failed(&self.client, self.message);
+        Ok(())
+    }
 }

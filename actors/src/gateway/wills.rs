@@ -5,14 +5,11 @@ use std::{collections::HashSet, time::Duration};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::debug;
-use umbel_core::{cluster::Release, ids::NodeId};
+use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Reach;
 
-use super::Inner;
-use crate::{
-    bookkeeping::wills::WillId,
-    remote::{Answer, Verb},
-};
+use super::rpc::FindPublishedWills;
+use crate::{bookkeeping::wills::WillId, router::Inner};
 
 /// A publication that is under way ends within this: eight seconds if a subscriber's shard has no owner meanwhile. A node
 /// that is gone is known to be after three.
@@ -25,7 +22,7 @@ const PART: usize = 1_000;
 impl Inner {
     /// Which of these wills other nodes published. Waits for nodes that may come back, not for those that are gone.
     pub(super) async fn ask_all_for_wills(&self, wills: Vec<WillId>) -> HashSet<WillId> {
-        if self.nodes.oldest_release() < Release::V0_2 {
+        if !self.supports::<FindPublishedWills>() {
             return HashSet::new();
         }
         let until = Instant::now() + ASK_WITHIN;
@@ -38,7 +35,7 @@ impl Inner {
     }
 
     async fn ask_wills(&self, node: NodeId, wills: Vec<WillId>, until: Instant) -> Vec<WillId> {
-        let verb = Verb::Wills { wills };
+        let request = FindPublishedWills { wills };
         loop {
             let peers = self.nodes.peers();
             let peer = peers.iter().find(|peer| peer.node == node);
@@ -46,10 +43,10 @@ impl Inner {
                 return Vec::new();
             }
             let within = until.saturating_duration_since(Instant::now());
-            match self.peers.ask(node, &verb, within).await {
-                Ok(Answer::Wills(wills)) => return wills,
-                Ok(answer) => {
-                    debug!(%node, ?answer, "unexpected reply to a query for published wills");
+            match self.call_node(node, request.clone(), within).await {
+                Ok(Ok(wills)) => return wills,
+                Ok(Err(why)) => {
+                    debug!(%node, error = %why, "a node rejected a query for published wills");
                     return Vec::new();
                 },
                 Err(why) => debug!(%node, error = %why, "cannot query published wills"),

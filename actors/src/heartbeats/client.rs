@@ -3,28 +3,27 @@
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use umbel_core::{
-    cluster::Release,
     device::{Announcement, Heartbeat},
     ids::{DeviceId, NodeId},
 };
 use umbel_storage::PeerError;
 
-use super::{FleetRouter, Inner, odd, route::Way};
+use super::{
+    model::{LastWords, Noted},
+    rpc::{AnnouncePresence, GetLastHeartbeat, RecordHeartbeat},
+};
 use crate::{
-    heartbeat::{LastWords, Noted},
     metrics,
     model::Refused,
-    remote::{
-        Answer, Verb,
-        heartbeats::{Ask, Told},
-    },
+    router::{FleetRouter, Inner},
+    rpc::{WireRequest as _, route::Way},
 };
 
 impl FleetRouter {
     /// Whether every member of the cluster knows that a device may be there without a connection. An older one would call it
     /// online for ever.
     pub fn takes_heartbeats(&self) -> bool {
-        self.0.nodes.oldest_release() >= Release::V0_2
+        self.0.supports::<RecordHeartbeat>()
     }
 
     /// A device says that it is there, and maybe more: a JSON object. Nothing if there is no such device.
@@ -49,12 +48,12 @@ impl FleetRouter {
             },
             Way::There(owner) => {
                 let device = device.clone();
-                let ask = Ask::Note {
+                let request = RecordHeartbeat {
                     device,
                     heartbeat,
                     said,
                 };
-                inner.note_there(owner.node, ask).await
+                inner.note_there(owner.node, request).await
             },
             Way::Nowhere => Err(Refused::Unavailable),
         };
@@ -72,14 +71,16 @@ impl FleetRouter {
     }
 
     /// Has the record of a device follow what a message says of its presence.
-    pub(super) async fn announce(
+    pub(crate) async fn announce(
         &self,
         device: &DeviceId,
         said: Announcement,
     ) -> Result<(), Refused> {
-        let shard = self.0.fleet.shard_of_key(device.as_str());
-        let verb = Verb::Heartbeats(Box::new(Ask::Announce(device.clone(), said)));
-        told(self.0.route(shard, verb).await?).map(drop)
+        let request = AnnouncePresence {
+            device: device.clone(),
+            announcement: said,
+        };
+        self.0.call(request).await
     }
 
     /// What a device said with its last heartbeat that said anything, as far as its owner has heard.
@@ -90,46 +91,32 @@ impl FleetRouter {
             Err(Refused::NotOwner) => return Ok(None),
             read => return read,
         }
-        let shard = inner.fleet.shard(&device.clone().into());
-        let ask = Ask::Last(device.clone());
-        let answer = inner.route(shard, Verb::Heartbeats(Box::new(ask))).await?;
-        match told(answer)? {
-            Told::Last(words) => Ok(words),
-            other @ (Told::Noted(_) | Told::Announced) => Err(strange(other)),
-        }
+        let device = device.clone();
+        inner.call(GetLastHeartbeat { device }).await
     }
 }
 
 impl Inner {
     /// Has the owner note a heartbeat: one question, sent once.
-    async fn note_there(&self, owner: NodeId, ask: Ask) -> Result<Option<Noted>, Refused> {
+    async fn note_there(
+        &self,
+        owner: NodeId,
+        request: RecordHeartbeat,
+    ) -> Result<Option<Noted>, Refused> {
         let began = Instant::now();
-        let verb = Verb::Heartbeats(Box::new(ask));
-        let answer = match self.peers.ask(owner, &verb, self.timing.deadline).await {
-            Ok(Answer::NotOwner { .. }) => Err(Refused::NotOwner),
-            Ok(Answer::Refused(why)) => Err(why),
-            Ok(answer) => Ok(answer),
+        let request = request.into_request();
+        let response = match self.peers.ask(owner, &request, self.timing.deadline).await {
+            Ok(response) => response.into_reply::<RecordHeartbeat>(),
             Err(PeerError::Busy(_)) => Err(Refused::Overloaded),
             Err(PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_)) => {
                 Err(Refused::Unavailable)
             },
         };
-        metrics::count_forward(verb.label(), &answer, began.elapsed());
-        match told(answer?)? {
-            Told::Noted(noted) => Ok(noted),
-            other @ (Told::Last(_) | Told::Announced) => Err(strange(other)),
-        }
+        metrics::count_forward(
+            request.label(),
+            response.as_ref().err().copied(),
+            began.elapsed(),
+        );
+        response
     }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Heartbeats(told) = answer {
-        Ok(*told)
-    } else {
-        Err(odd(&"a heartbeat", &answer))
-    }
-}
-
-fn strange(told: Told) -> Refused {
-    odd(&"a heartbeat", &Answer::Heartbeats(Box::new(told)))
 }

@@ -10,12 +10,14 @@ use umbel_core::{
 use umbel_storage::codec;
 
 use super::{
-    super::{device, eventually, heartbeats::own, hello},
-    net::Net,
+    rpc::{
+        AnnouncePresence, GetLastHeartbeat, HeartbeatRequest, HeartbeatResponse, RecordHeartbeat,
+    },
+    tests::own,
 };
 use crate::{
     Configuration, LastWords, Noted, Refused,
-    remote::heartbeats::{Ask, Told},
+    tests::{device, eventually, hello, router::net::Net},
 };
 
 async fn beat(net: &Net, node: u64, id: &str) {
@@ -131,7 +133,7 @@ async fn any_node_shows_what_a_device_said() {
     }
 }
 
-pub(super) fn hex(message: &impl serde::Serialize) -> String {
+pub(crate) fn hex(message: &impl serde::Serialize) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     bytes.iter().skip(1).fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("text");
@@ -147,34 +149,36 @@ fn what_nodes_say_about_heartbeats_keeps_its_bytes() {
         speaker: Speaker::Itself,
     };
     let asks = [
-        Ask::Note {
+        HeartbeatRequest::Record(RecordHeartbeat {
             device: device("d"),
             heartbeat,
             said: Some("{}".to_owned()),
-        },
-        Ask::Last(device("d")),
-        Ask::Announce(
-            device("d"),
-            umbel_core::device::Announcement {
+        }),
+        HeartbeatRequest::GetLast(GetLastHeartbeat {
+            device: device("d"),
+        }),
+        HeartbeatRequest::Announce(AnnouncePresence {
+            device: device("d"),
+            announcement: umbel_core::device::Announcement {
                 is_online: true,
                 through: Some(umbel_core::ids::SessionEpoch(5)),
             },
-        ),
+        }),
     ];
     let configuration = Configuration {
         version: Some("v1".to_owned()),
         is_waiting: true,
     };
     let told = [
-        Told::Noted(Some(Noted {
+        HeartbeatResponse::Recorded(Some(Noted {
             configuration,
             is_unkept: true,
         })),
-        Told::Last(Some(LastWords {
+        HeartbeatResponse::Last(Some(LastWords {
             at: Timestamp::from_millis(5),
             said: "{}".to_owned(),
         })),
-        Told::Announced,
+        HeartbeatResponse::Announced(()),
     ];
     assert_eq!(
         asks.map(|ask| hex(&ask)),

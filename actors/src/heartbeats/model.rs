@@ -1,6 +1,6 @@
 //! What is told of heartbeats: to the device that sent one, and to whoever looks at it.
 //!
-//! These values also travel between nodes ([`crate::remote::heartbeats`]), so a field is only ever added at the end.
+//! These values also travel between nodes ([`crate::heartbeats::rpc`]), so a field is only ever added at the end.
 
 use serde::{Deserialize, Serialize};
 use umbel_core::time::Timestamp;

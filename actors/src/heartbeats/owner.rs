@@ -5,33 +5,14 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
 };
 
-use super::{LocalFleet, configuration::configuration, unexpected};
+use super::model::{LastWords, Noted};
 use crate::{
+    configurations::status::configuration,
     device::Work,
-    heartbeat::{LastWords, Noted},
+    fleet::{LocalFleet, unexpected},
     metrics::CommandKind,
     model::Refused,
-    remote::heartbeats::{Ask, Told},
 };
-
-/// Answers for the shards of this node.
-pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused> {
-    match ask {
-        Ask::Note {
-            device,
-            heartbeat,
-            said,
-        } => {
-            let noted = fleet.heartbeat(&device, heartbeat, said);
-            noted.await.map(Told::Noted)
-        },
-        Ask::Last(device) => fleet.last_words(&device).map(Told::Last),
-        Ask::Announce(device, said) => {
-            let announced = fleet.announce(&device, said).await;
-            announced.map(|()| Told::Announced)
-        },
-    }
-}
 
 impl LocalFleet {
     /// A device says that it is there, and maybe more. Nothing if there is no such device.
@@ -80,7 +61,11 @@ impl LocalFleet {
     }
 
     /// A message says whether a device is there.
-    async fn announce(&self, device: &DeviceId, said: Announcement) -> Result<(), Refused> {
+    pub(super) async fn announce(
+        &self,
+        device: &DeviceId,
+        said: Announcement,
+    ) -> Result<(), Refused> {
         let (client, input) = (ClientId::from(device.clone()), Input::Announced(said));
         let asked = self.ask_call(
             &client,

@@ -1,14 +1,14 @@
 //! What devices said with their last heartbeat: in memory only, for the next owner hears it with the next one.
 //!
-//! It is the message as it came, for people to read. Its numbers are the business of streams, and of [`super::latest`].
+//! It is the message as it came, for people to read. Its numbers are the business of streams, and of [`crate::streams::latest`].
 
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use umbel_core::ids::ClientId;
 
-use super::admission::{Place, Places};
-use crate::heartbeat::LastWords;
+use super::model::LastWords;
+use crate::bookkeeping::admission::{Place, Places};
 
 /// By device. Each takes a place of its node's.
 #[derive(Debug, Default)]

@@ -7,13 +7,16 @@ use umbel_core::{
     shadow::Verb,
 };
 
-use super::{World, client, device, eventually, named, quick, request};
-use crate::{Configuration, LastWords, Noted, ports::Clock as _};
+use crate::{
+    Configuration, LastWords, Noted,
+    ports::Clock as _,
+    tests::{World, client, device, eventually, named, quick, request},
+};
 
 const CONNECTED: &str = "$aws/events/presence/connected/d";
 const DISCONNECTED: &str = "$aws/events/presence/disconnected/d";
 
-pub(super) fn own() -> Heartbeat {
+pub(crate) fn own() -> Heartbeat {
     Heartbeat {
         speaker: Speaker::Itself,
         ..Heartbeat::default()
@@ -49,7 +52,7 @@ async fn a_device_is_offline_after_three_heartbeats_that_did_not_come_and_not_be
     beat(&world, None).await;
     for _ in 0..3 {
         world.clock.advance(Duration::from_secs(89));
-        super::a_while().await;
+        crate::tests::a_while().await;
         assert_eq!(world.count(Presence::Online), 1);
         beat(&world, None).await;
     }
@@ -90,7 +93,7 @@ async fn a_restart_gives_every_device_its_time() {
     world.clock.advance(Duration::from_mins(10));
     let world = world.crashed(quick()).await;
     world.clock.advance(Duration::from_secs(89));
-    super::a_while().await;
+    crate::tests::a_while().await;
     assert_eq!(world.count(Presence::Online), 1);
     world.clock.advance(Duration::from_secs(2));
     eventually("it is offline", || world.count(Presence::Offline) == 1).await;
@@ -104,7 +107,7 @@ async fn a_device_that_never_came_is_not_called_offline() {
     world.clock.advance(Duration::from_mins(10));
     let world = world.crashed(quick()).await;
     world.clock.advance(Duration::from_mins(10));
-    super::a_while().await;
+    crate::tests::a_while().await;
     assert_eq!(world.count(Presence::Never), 1);
     assert_eq!(world.view("d").record.reason.as_str(), "NEVER_CONNECTED");
 }

@@ -2,7 +2,7 @@
 //! number, and again when the device could have been silent for long enough.
 
 use crate::{
-    bookkeeping::alarms::Alarm,
+    bookkeeping::timers::Alarm,
     shard::{Shard, slot::Slot},
 };
 

@@ -1,12 +1,9 @@
 //! Small values that all nodes agree on and that expire: what must happen once in a cluster, and is nobody's to define.
 
-use umbel_core::{cluster::Release, time::Timestamp};
+use umbel_core::time::Timestamp;
 
-use super::{FleetRouter, odd};
-use crate::{
-    model::Refused,
-    remote::{Answer, Verb, kv::Ask},
-};
+use super::rpc::{GetValue, SwapValue};
+use crate::{model::Refused, router::FleetRouter};
 
 /// The values of the whole cluster, each in the shard of its key. Cheap to clone.
 #[derive(Clone)]
@@ -15,9 +12,7 @@ pub struct KvStore(FleetRouter);
 impl FleetRouter {
     /// There are none before every member of the cluster knows them.
     pub fn kv(&self) -> Result<KvStore, Refused> {
-        if self.0.nodes.oldest_release() < Release::V0_2 {
-            return Err(Refused::Unavailable);
-        }
+        self.0.require::<GetValue>()?;
         Ok(KvStore(self.clone()))
     }
 }
@@ -28,7 +23,13 @@ impl KvStore {
 
     /// The value of a key, unless it has expired.
     pub async fn get(&self, key: &str) -> Result<Option<String>, Refused> {
-        self.ask(Ask::Get(key.to_owned())).await
+let request = GetValue {
+                key: key.to_owned(),
+            };
+        self.0
+            .0
+            .call(request)
+            .await
     }
 
     /// Gives a key a value until a time, if it has the `expected` one now. Returns the one that it has afterwards.
@@ -39,22 +40,12 @@ impl KvStore {
         value: String,
         until: Timestamp,
     ) -> Result<Option<String>, Refused> {
-        let swap = Ask::Swap {
+        let swap = SwapValue {
             key: key.to_owned(),
             expected,
             value,
             until,
         };
-        self.ask(swap).await
-    }
-
-    async fn ask(&self, ask: Ask) -> Result<Option<String>, Refused> {
-        let shard = self.0.local().shard_of_key(ask.key());
-        let answer = self.0.0.route(shard, Verb::Kv(Box::new(ask))).await?;
-        if let Answer::Kv(value) = answer {
-            Ok(value)
-        } else {
-            Err(odd(&"kv", &answer))
-        }
+        self.0.0.call(swap).await
     }
 }

@@ -8,8 +8,8 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::LocalFleet;
-use crate::{model::Refused, records::Rows, remote::kv::Ask};
+use super::rpc::SwapValue;
+use crate::{model::Refused, records::Rows, shard::Shard};
 
 /// Format of a row.
 const FORMAT: u8 = 1;
@@ -24,29 +24,35 @@ struct Row {
     until: Timestamp,
 }
 
-pub(super) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Option<String>, Refused> {
-    let shard = fleet.shard_of_key(ask.key());
-    let _alone = shard.kv.lock().await;
+pub(super) fn get(shard: &Shard, key: &str) -> Result<Option<String>, Refused> {
     let (term, now) = (shard.term()?, shard.common.clock.shared());
-    let stored = read(shard.rows(), ask.key())?;
+    let stored = read(shard.rows(), key)?;
+    shard.still(term)?;
+    Ok(stored.filter(|row| row.until > now).map(|row| row.value))
+}
+
+/// Returns the value that the key has afterwards.
+pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<String>, Refused> {
+    let SwapValue {
+        key,
+        expected,
+        value,
+        until,
+    } = request;
+    let mut writer = shard.kv.lock(shard).await?;
+    let now = shard.common.clock.shared();
+    let stored = read(shard.rows(), &key)?;
     let ends_at = stored.as_ref().map(|row| row.until);
     let current = stored.filter(|row| row.until > now).map(|row| row.value);
-    match ask {
-        Ask::Swap {
-            key,
-            expected,
-            value,
-            until,
-        } if expected == current => {
-            // Before the new rows: the key itself may be among those that have ended.
-            let mut writes = ended(shard.rows(), now)?;
-            writes.extend(ends_at.map(|end| Write::delete(Table::Kv, by_end(end, &key))));
-            writes.extend(rows(&key, &value, until)?);
-            shard.common.ledger.propose(shard.id, term, writes).await?;
-            Ok(Some(value))
-        },
-        Ask::Get(_) | Ask::Swap { .. } => shard.still(term).map(|()| current),
+    if current != expected {
+        return writer.ensure_term().map(|()| current);
     }
+    // Before the new rows: the key itself may be among those that have ended.
+    let mut writes = ended(shard.rows(), now)?;
+    writes.extend(ends_at.map(|end| Write::delete(Table::Kv, by_end(end, &key))));
+    writes.extend(rows(&key, &value, until)?);
+    writer.commit(writes).await?;
+    Ok(Some(value))
 }
 
 fn read(rows: Rows<'_>, key: &str) -> Result<Option<Row>, Refused> {

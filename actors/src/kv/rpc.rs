@@ -1,30 +1,61 @@
 //! What nodes ask each other about values that expire. Variants are only ever added at the end.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::time::Timestamp;
+use umbel_core::{ids::NodeId, time::Timestamp};
 
-/// A question for the owner of a key's shard. The answer is the value that the key has afterwards.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Reads a key.
-    Get(String),
-    /// Compare and swap. Twice is once.
-    Swap {
-        /// Which.
-        key: String,
-        /// What it has to have now.
-        expected: Option<String>,
-        /// What it gets then.
-        value: String,
-        /// When that is forgotten.
-        until: Timestamp,
-    },
+use super::owner;
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    rpc::{Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum KvRequest -> Option<String> {
+        Get(GetValue) since V0_2,
+        Swap(SwapValue) since V0_2,
+    }
 }
 
-impl Ask {
-    pub(crate) fn key(&self) -> &str {
-        match self {
-            Self::Get(key) | Self::Swap { key, .. } => key,
-        }
+/// Reads a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetValue {
+    pub key: String,
+}
+
+impl Rpc for GetValue {
+    type Reply = Option<String>;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.key.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::get(fleet.shard_of_key(&self.key), &self.key)
+    }
+}
+
+/// Compare and swap. Twice is once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwapValue {
+    /// Which.
+    pub key: String,
+    /// What it has to have now.
+    pub expected: Option<String>,
+    /// What it gets then.
+    pub value: String,
+    /// When that is forgotten.
+    pub until: Timestamp,
+}
+
+impl Rpc for SwapValue {
+    type Reply = Option<String>;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.key.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::swap(fleet.shard_of_key(&self.key), self).await
     }
 }

@@ -9,13 +9,16 @@ use umbel_storage::{
 };
 
 use super::{
-    super::wire::hex,
-    net::{Net, SHARDS},
+    owner::rows,
+    rpc::{GetValue, KvRequest, SwapValue},
 };
 use crate::{
-    fleet::kv::rows,
     ports::Clock as _,
-    remote::{Answer, Verb, kv::Ask},
+    rpc::{FleetRequest, FleetResponse},
+    tests::{
+        router::net::{Net, SHARDS},
+        wire_format::hex,
+    },
 };
 
 #[tokio::test]
@@ -55,14 +58,19 @@ fn rows_and_messages_keep_their_bytes() {
     assert_eq!(value.key, b"ka");
     assert_eq!(value.operation, Operation::Put(vec![1, 1, b'v', 5]));
     assert_eq!(end.key, b"e\0\0\0\0\0\0\0\x05a");
-    let swap = Ask::Swap {
+    let swap = KvRequest::Swap(SwapValue {
         key: "a".to_owned(),
         expected: None,
         value: "v".to_owned(),
         until,
-    };
-    assert_eq!(hex(&Verb::Kv(Box::new(swap))), "2001016100017605");
-    let get = Ask::Get("a".to_owned());
-    assert_eq!(hex(&Verb::Kv(Box::new(get))), "20000161");
-    assert_eq!(hex(&Answer::Kv(Some("v".to_owned()))), "1d010176");
+    });
+    assert_eq!(hex(&FleetRequest::Kv(Box::new(swap))), "2001016100017605");
+    let get = KvRequest::Get(GetValue {
+        key: "a".to_owned(),
+    });
+    assert_eq!(hex(&FleetRequest::Kv(Box::new(get))), "20000161");
+    assert_eq!(
+        hex(&FleetResponse::Kv(Box::new(Some("v".to_owned())))),
+        "1d010176"
+    );
 }

@@ -6,12 +6,9 @@ use std::{
 };
 
 use ring::digest::{Context, SHA256};
-use umbel_core::{
-    ids::Term,
-    list_sync::{Edit, ListId, Manifest},
-};
+use umbel_core::list_sync::{Edit, ListId, Manifest};
 
-use crate::remote::list_sync::Summary;
+use super::rpc::Summary;
 
 /// Entries and tombstones of a shard in memory, some 300 bytes each.
 const ROWS_MAX: usize = 50_000;
@@ -28,7 +25,7 @@ pub(crate) struct Cached {
 }
 
 impl Cached {
-    pub(crate) const fn manifest(&self) -> &Manifest {
+    pub(super) const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
@@ -72,21 +69,12 @@ impl Cached {
 /// A cache that drops what was used least recently.
 #[derive(Default)]
 pub(crate) struct Manifests {
-    term: Option<Term>,
     lists: VecDeque<(ListId, Cached)>,
-    /// A change was proposed and nobody saw what became of it.
-    pub(crate) is_in_doubt: bool,
 }
 
 impl Manifests {
-    /// Takes a list out, if it is known in this term. One that is not put back is read anew.
-    pub(crate) fn take(&mut self, list: &ListId, term: Term) -> Option<Cached> {
-        if self.term != Some(term) {
-            *self = Self {
-                term: Some(term),
-                ..Self::default()
-            };
-        }
+    /// Takes a list out, if it is cached. One that is not put back is read anew.
+    pub(crate) fn take(&mut self, list: &ListId) -> Option<Cached> {
         let at = self.lists.iter().position(|(known, _)| known == list)?;
         self.lists.remove(at).map(|(_, cached)| cached)
     }
@@ -99,10 +87,5 @@ impl Manifests {
             rows += cached.manifest.rows();
             rows <= ROWS_MAX
         });
-    }
-
-    /// Frees the memory.
-    pub(crate) fn clear(&mut self) {
-        self.lists.clear();
     }
 }

@@ -3,19 +3,16 @@
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    cluster::Release,
     list_sync::{Diff, ListId, Revision},
     site_sync::Replica,
     time::Timestamp,
 };
 
-use super::FleetRouter;
+use super::rpc::{Changed, Entry, FindEntry, ListCall, ListOperation, ListResponse, Summary};
 use crate::{
     model::Refused,
-    remote::{
-        Answer, Verb,
-        list_sync::{Ask, Changed, Entry, Request, Summary, Told},
-    },
+    router::FleetRouter,
+    rpc::{Variant, extract},
 };
 
 const ISSUER_KEY: &str = "list-issuer";
@@ -27,7 +24,7 @@ pub struct Lists(FleetRouter);
 impl FleetRouter {
     /// The lists of all sites, once every member of the cluster can read their rows.
     pub fn lists(&self) -> Option<Lists> {
-        (self.0.nodes.oldest_release() >= Release::V0_2).then(|| Lists(self.clone()))
+        self.0.supports::<ListCall>().then(|| Lists(self.clone()))
     }
 }
 
@@ -41,29 +38,22 @@ impl Lists {
         list: &ListId,
         entries: BTreeMap<String, Option<Entry>>,
     ) -> Result<Result<Changed, String>, Refused> {
-        let Told::Changed(changed) = self
-            .ask(
-                list,
-                Request::Change {
-                    entries,
-                    again: false,
-                },
-            )
-            .await?
-        else {
-            return Err(unfitting());
-        };
-        Ok(changed)
+        self.ask(
+            list,
+            ListOperation::Change {
+                entries,
+                again: false,
+            },
+        )
+        .await
     }
 
-    pub(super) async fn sync(
+    pub(crate) async fn sync(
         &self,
         list: &ListId,
         theirs: BTreeMap<String, Option<Replica>>,
     ) -> Result<(), Refused> {
-        let Told::Changed(changed) = self.ask(list, Request::Sync(theirs)).await? else {
-            return Err(unfitting());
-        };
+        let changed: Result<Changed, String> = self.ask(list, ListOperation::Sync(theirs)).await?;
         changed.map(drop).map_err(|why| {
             tracing::warn!(
                 site = list.site,
@@ -76,10 +66,9 @@ impl Lists {
 
     /// Has all devices get an entry again; the version of the list then.
     pub async fn touch(&self, list: &ListId, id: String) -> Result<u64, Refused> {
-        let Told::Changed(Ok(changed)) = self.ask(list, Request::Touch(id)).await? else {
-            return Err(unfitting());
-        };
-        Ok(changed.version)
+        let changed: Result<Changed, String> = self.ask(list, ListOperation::Touch(id)).await?;
+        // Touching adds no entry, so it reaches no limit.
+        Ok(changed.map_err(|_limit| Refused::Unknown)?.version)
     }
 
     /// Identifies this cluster as the one that assigns versions.
@@ -98,9 +87,9 @@ impl Lists {
 
     async fn replace_issuer(&self, old: Option<String>) -> Result<String, Refused> {
         let now = self.0.local().common.clock.shared();
-        let new = format!("{:x}-{:x}", now.millis(), self.0.0.call().id.boot);
+        let new = format!("{:x}-{:x}", now.millis(), self.0.0.new_call().id.boot);
         let store = self.0.kv()?;
-        let stored = store.swap(ISSUER_KEY, old, new, super::KvStore::FOREVER);
+        let stored = store.swap(ISSUER_KEY, old, new, crate::KvStore::FOREVER);
         stored.await?.ok_or(Refused::Unavailable)
     }
 
@@ -129,11 +118,7 @@ impl Lists {
         since: Option<u64>,
         model: Option<String>,
     ) -> Result<(Diff, Summary), Refused> {
-        let Told::Diff(diff, summary) = self.ask(list, Request::Diff { since, model }).await?
-        else {
-            return Err(unfitting());
-        };
-        Ok((diff, summary))
+        self.ask(list, ListOperation::Diff { since, model }).await
     }
 
     /// The bodies of those of these entries that are there.
@@ -141,10 +126,7 @@ impl Lists {
         if ids.is_empty() {
             return Ok(ids);
         }
-        let Told::Read(bodies) = self.ask(list, Request::Read(ids)).await? else {
-            return Err(unfitting());
-        };
-        Ok(bodies)
+        self.ask(list, ListOperation::Read(ids)).await
     }
 
     /// Entries after an id, which is empty for the first page.
@@ -155,43 +137,24 @@ impl Lists {
         limit: usize,
     ) -> Result<(Vec<(String, Revision)>, Summary), Refused> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let Told::Page(page, summary) = self.ask(list, Request::Page { after, limit }).await?
-        else {
-            return Err(unfitting());
-        };
-        Ok((page, summary))
+        self.ask(list, ListOperation::Page { after, limit }).await
     }
 
     /// The lists that have an entry of this id.
     pub async fn holding(&self, id: &str) -> Result<Vec<ListId>, Refused> {
-        let ask = |shards| Verb::Lists(Box::new(Ask::Holding(shards, id.to_owned())));
-        let mut all = Vec::new();
-        for answer in self.0.0.scatter(ask).await? {
-            let Told::Holding(lists) = told(answer)? else {
-                return Err(unfitting());
-            };
-            all.extend(lists);
-        }
-        Ok(all)
+        let request = |shards| FindEntry {
+            shards,
+            id: id.to_owned(),
+        };
+        Ok(self.0.0.scatter(request).await?.concat())
     }
 
-    async fn ask(&self, list: &ListId, request: Request) -> Result<Told, Refused> {
-        let Self(FleetRouter(inner)) = self;
-        let verb = Verb::Lists(Box::new(Ask::Of(list.clone(), request)));
-        told(Box::pin(inner.route(inner.fleet.shard_of_key(&list.site), verb)).await?)
+    async fn ask<T: Variant<ListResponse>>(
+        &self,
+        list: &ListId,
+        operation: ListOperation,
+    ) -> Result<T, Refused> {
+        let list = list.clone();
+        extract(self.0.0.call(ListCall { list, operation }).await?)
     }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Lists(told) = answer {
-        Ok(*told)
-    } else {
-        Err(unfitting())
-    }
-}
-
-/// The answer itself is not logged: it may hold biometric data.
-fn unfitting() -> Refused {
-    tracing::error!("internal error: unexpected list reply from a shard owner");
-    Refused::Unknown
 }

@@ -10,12 +10,15 @@ use umbel_core::{
 };
 use umbel_storage::table::{Table, Write};
 
-use super::{Entries, Turn, rows::REVISION};
+use super::{
+    owner::{Entries, Turn},
+    rows::REVISION,
+    rpc::{Changed, Entry, ListResponse},
+};
 use crate::{
     model::Refused,
     records::Rows,
-    remote::list_sync::{Changed, Entry, Told},
-    site_sync::rows::{Changes, walk},
+    sites::rows::{Changes, walk},
 };
 
 /// The entries of all lists of a site that lie in a shard, removed ones included.
@@ -76,7 +79,7 @@ impl Turn<'_> {
     pub(super) async fn sync(
         &mut self,
         theirs: BTreeMap<String, Option<Replica>>,
-    ) -> Result<Told, Refused> {
+    ) -> Result<ListResponse, Refused> {
         let shard = self.shard;
         let party = shard.sites.party(Some(&self.list.site));
         let party = party.ok_or(Refused::Unavailable)?;

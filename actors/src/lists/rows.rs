@@ -35,11 +35,6 @@ fn get<T: DeserializeOwned>(rows: Rows<'_>, key: &[u8]) -> Result<Option<T>, Ref
         .transpose()
 }
 
-/// A write that changes nothing: no row has this key.
-pub(super) fn barrier() -> Write {
-    Write::delete(Table::List, [0])
-}
-
 /// What a change stores. An entry for which there is no new body keeps the one that it has.
 pub(super) fn writes<'a>(
     list: &ListId,

@@ -1,13 +1,45 @@
 //! What nodes say to each other about the lists that devices hold.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::ShardId,
+    ids::{NodeId, ShardId},
     list_sync::{Content, Diff, ListId, Revision},
     site_sync::Replica,
 };
+
+use super::owner;
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+    shard::Shard,
+};
+
+requests! {
+    pub enum ListRequest -> ListResponse {
+        List(ListCall) since V0_2,
+        FindEntry(FindEntry) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum ListResponse {
+        /// It is committed; or which bound is reached.
+        Changed(Result<Changed, String>),
+        /// What the device lacks, and what it has then.
+        Diff((Diff, Summary)),
+        /// Bodies.
+        Read(Vec<String>),
+        /// Entries.
+        Page((Vec<(String, Revision)>, Summary)),
+        /// Lists.
+        Lists(Vec<ListId>),
+    }
+}
 
 /// An entry of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,18 +50,9 @@ pub struct Entry {
     pub body: String,
 }
 
-/// A question to owners. The order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// To the owner of the shard of a list's site.
-    Of(ListId, Request),
-    /// Which lists of some shards have an entry of this id.
-    Holding(Vec<ShardId>, String),
-}
-
 /// What is wanted of one list. The order is part of the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum ListOperation {
     /// All of these changes or none; `None` removes. What is so already changes nothing.
     Change {
         /// By id.
@@ -83,32 +106,51 @@ pub struct Summary {
     pub checksum: String,
 }
 
-/// An answer. The order is part of the format.
+/// To the owner of the shard of a list's site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// It is committed; or which bound is reached.
-    Changed(Result<Changed, String>),
-    /// What the device lacks, and what it has then.
-    Diff(Diff, Summary),
-    /// Bodies.
-    Read(Vec<String>),
-    /// Entries.
-    Page(Vec<(String, Revision)>, Summary),
-    /// Lists.
-    Holding(Vec<ListId>),
+pub struct ListCall {
+    pub list: ListId,
+    pub operation: ListOperation,
 }
 
-impl Ask {
-    pub(super) const fn is_change(&self) -> bool {
+impl Rpc for ListCall {
+    type Reply = ListResponse;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.list.site.as_str())
+    }
+
+    fn is_write(&self) -> bool {
         matches!(
-            self,
-            Self::Of(_, Request::Change { .. } | Request::Touch(_))
+            self.operation,
+            ListOperation::Change { .. } | ListOperation::Touch(_)
         )
     }
 
-    pub(super) const fn set_again(&mut self) {
-        if let Self::Of(_, Request::Change { again, .. }) = self {
+    fn mark_retry(&mut self) {
+        if let ListOperation::Change { again, .. } = &mut self.operation {
             *again = true;
         }
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_of_key(&self.list.site);
+        Box::pin(owner::of_list(shard, self.list, self.operation)).await
+    }
+}
+
+/// Which lists of some shards have an entry of this id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindEntry {
+    pub shards: Vec<ShardId>,
+    pub id: String,
+}
+
+impl Rpc for FindEntry {
+    type Reply = Vec<ListId>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| owner::holding(shards, &self.id);
+        fleet.read_all(&self.shards, read).await
     }
 }

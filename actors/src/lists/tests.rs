@@ -14,10 +14,12 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::{World, eventually, quick, wire::hex};
-use crate::remote::{
-    Answer, Verb,
-    list_sync::{Ask, Changed, Entry, Request, Summary, Told},
+use super::rpc::{
+    Changed, Entry, FindEntry, ListCall, ListOperation, ListRequest, ListResponse, Summary,
+};
+use crate::{
+    rpc::{FleetRequest, FleetResponse},
+    tests::{World, eventually, quick, wire_format::hex},
 };
 
 fn list() -> ListId {
@@ -115,39 +117,49 @@ async fn rows_and_messages_of_lists_keep_their_bytes() {
         checksum: "c".into(),
     };
     let requests = [
-        Request::Change {
+        ListOperation::Change {
             entries: entry("a"),
             again: true,
         },
-        Request::Touch("a".into()),
-        Request::Diff {
+        ListOperation::Touch("a".into()),
+        ListOperation::Diff {
             since: Some(1),
             model: None,
         },
-        Request::Read(ids()),
-        Request::Page {
+        ListOperation::Read(ids()),
+        ListOperation::Page {
             after: "a".into(),
             limit: 9,
         },
     ];
     let told = [
-        Told::Changed(Ok(Changed {
+        ListResponse::Changed(Ok(Changed {
             version: 1,
             added: ids(),
             ..Changed::default()
         })),
-        Told::Diff(since(&world, 0).await, summary()),
-        Told::Read(ids()),
-        Told::Page(Vec::new(), summary()),
-        Told::Holding(vec![list()]),
+        ListResponse::Diff((since(&world, 0).await, summary())),
+        ListResponse::Read(ids()),
+        ListResponse::Page((Vec::new(), summary())),
+        ListResponse::Lists(vec![list()]),
     ];
-    let asks = requests.map(|request| Ask::Of(list(), request)).into_iter();
-    let asks = asks.chain([Ask::Holding(vec![ShardId(4)], "a".into())]);
+    let asks = requests
+        .map(|request| {
+            ListRequest::List(ListCall {
+                list: list(),
+                operation: request,
+            })
+        })
+        .into_iter();
+    let asks = asks.chain([ListRequest::FindEntry(FindEntry {
+        shards: vec![ShardId(4)],
+        id: "a".into(),
+    })]);
     let all = rows
         .iter()
         .map(hex)
-        .chain(asks.map(|ask| hex(&Verb::Lists(ask.into()))));
-    let all = all.chain(told.map(|told| hex(&Answer::Lists(told.into()))));
+        .chain(asks.map(|ask| hex(&FleetRequest::Lists(ask.into()))));
+    let all = all.chain(told.map(|told| hex(&FleetResponse::Lists(told.into()))));
     let all: Vec<_> = all
         .map(|text| text.replace(&"07".repeat(32), "(digest)"))
         .collect();

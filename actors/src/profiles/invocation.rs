@@ -16,10 +16,7 @@ use umbel_core::{
 };
 
 use super::apply::{Job, Speaker};
-use crate::{
-    model::Refused,
-    router::{Executions, FleetRouter},
-};
+use crate::{model::Refused, rollouts::client::Executions, router::FleetRouter};
 
 /// How long such a command may wait to be published, and its caller for that.
 const PUBLISHED_WITHIN: Duration = Duration::from_secs(20);
@@ -75,7 +72,7 @@ impl Executions {
         if let Err(why) = profile.and_then(|profile| profile.find_command(command)) {
             return Ok(Err(Code::InvalidRequest.because(why)));
         }
-        let (call, now) = (router.0.call().id, router.0.fleet.common.clock.shared());
+        let (call, now) = (router.0.new_call().id, router.0.fleet.common.clock.shared());
         let id = format!(
             "{:011x}-{:x}-{:x}",
             now.millis(),

@@ -2,7 +2,7 @@
 //! has to be committed waits in a queue of its device ([`queues`]) until it is [applied](apply) at the owner.
 
 mod apply;
-mod orders;
+mod invocation;
 mod presence;
 mod queues;
 
@@ -26,10 +26,11 @@ use self::{
     apply::{Job, Speaker},
     queues::Queues,
 };
-use super::{FleetRouter, Tapped};
 use crate::{
     model::{EditError, Refused},
     ports::{BoxFuture, PresenceObserver},
+    router::FleetRouter,
+    streams::client::Tapped,
 };
 
 /// Devices of which a gateway remembers that they have their profile: some 10 MB.
@@ -42,7 +43,7 @@ pub type Committed = BoxFuture<'static, Result<(), Refused>>;
 
 /// What a gateway holds for profiles.
 #[derive(Default)]
-pub(super) struct Interpreter {
+pub(crate) struct Interpreter {
     queues: Queues,
     /// With the connection that it was found out for, and when.
     marked: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
@@ -72,7 +73,7 @@ impl FleetRouter {
     }
 
     /// Shows profiles a message that enters the cluster here.
-    pub(super) fn interpret(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
+    pub(crate) fn interpret(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
         let common = &self.0.fleet.common;
         let profiles = common.profiles.load();
         let Some((profile, mut meant)) = profiles.interpret(message, author) else {

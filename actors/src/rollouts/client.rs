@@ -3,26 +3,24 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
-    cluster::Release,
     execution::{Counts, Rejection, Reply, Request, SiteReport},
     ids::{ClientId, ShardId},
     message::Message,
     rollout::{Observed, Rollout},
 };
 
-use super::{FleetRouter, odd, route::Patience};
-use crate::{
-    executions::lists,
-    model::Refused,
-    remote::{
-        Answer, Verb,
-        executions::{Ask, ExecutionPage, Listing, Of, SiteListing, Told},
+use super::{
+    queries,
+    rpc::{
+        ExecutionCall, ExecutionPage, GetProgress, ListExecutions, ListSiteDevices, Listing, Of,
+        ReleaseDevices, ReleasePresentDevices, SiteListing,
     },
 };
+use crate::{model::Refused, router::FleetRouter, rpc::route::Patience};
 
 /// The executions of the whole cluster. Cheap to clone.
 #[derive(Clone)]
-pub struct Executions(pub(super) FleetRouter);
+pub struct Executions(pub(crate) FleetRouter);
 
 /// How far a rollout is.
 #[derive(Clone, Debug, Default)]
@@ -36,9 +34,7 @@ pub struct RolloutProgress {
 impl FleetRouter {
     /// There are none before every member of the cluster knows them.
     pub fn executions(&self) -> Result<Executions, Refused> {
-        if self.0.nodes.oldest_release() < Release::V0_2 {
-            return Err(Refused::Unavailable);
-        }
+        self.0.require::<ExecutionCall>()?;
         Ok(Executions(self.clone()))
     }
 }
@@ -51,25 +47,29 @@ impl Executions {
         device: &ClientId,
         request: Request,
     ) -> Result<Result<Reply, Rejection>, Refused> {
-        let id = self.0.0.call().id;
-        let ask = Ask::Device(device.clone(), [id.gateway.0, id.boot, id.number], request);
-        let Told::Reply(reply) = self.ask_owner(device, ask).await? else {
-            return Err(Refused::Unknown);
+        let id = self.0.0.new_call().id;
+        let request = ExecutionCall {
+            device: device.clone(),
+            id: [id.gateway.0, id.boot, id.number],
+            request,
         };
-        Ok(reply)
+        self.0.0.call_with(request, Patience::Long).await
     }
 
     /// How far each of these rollouts is, in their order. Counts are of all shards, or there are none.
     pub async fn progress(&self, rollouts: &[&Rollout]) -> Result<Vec<RolloutProgress>, Refused> {
         let ids: Vec<_> = rollouts.iter().map(|rollout| rollout.id()).collect();
         let mut parts: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-        for told in self
-            .ask_all(|shards| Ask::Progress(shards, ids.clone()))
+let request = |shards| GetProgress {
+                shards,
+                rollouts: ids.clone(),
+            };
+        for some in self
+            .0
+            .0
+            .scatter(request)
             .await?
         {
-            let Told::Progress(some) = told else {
-                return Err(Refused::Unknown);
-            };
             for (rollout, shard, progress) in some {
                 parts.entry(rollout).or_default().push((shard, progress));
             }
@@ -89,39 +89,31 @@ impl Executions {
 
     /// A page of executions.
     pub async fn list(&self, listing: Listing) -> Result<ExecutionPage, Refused> {
-        let ask = |shards| Ask::List(shards, listing.clone());
-        let told = match &listing.of {
-            Of::Rollout(_) | Of::Commands => self.ask_all(ask).await?,
+        let request = |shards| ListExecutions {
+            shards,
+            listing: listing.clone(),
+        };
+        let pages = match &listing.of {
+            Of::Rollout(_) | Of::Commands => self.0.0.scatter(request).await?,
             Of::RolloutsOf(device) | Of::CommandsOf(device) => {
-                let shard = self.0.local().shard(device).id;
-                vec![self.ask_owner(device, ask(vec![shard])).await?]
+                let shard = self.0.local().shard(device);
+                let page = self
+                    .0
+                    .0
+                    .call_shard(shard, request(vec![shard.id]), Patience::Long);
+                vec![Box::pin(page).await?]
             },
         };
-        let pages = told.into_iter().map(|told| match told {
-            Told::Page(page) => Ok(page),
-            Told::Reply(_) | Told::Released | Told::Progress(_) | Told::Devices(_) => {
-                Err(Refused::Unknown)
-            },
-        });
-        Ok(lists::merge(
-            pages.collect::<Result<_, _>>()?,
-            listing.limit,
-        ))
+        Ok(queries::merge(pages, listing.limit))
     }
 
     /// A page of the devices that have open commands for a site. Fails until every node runs release 0.3.
     pub async fn devices_of_site(&self, listing: SiteListing) -> Result<Vec<ClientId>, Refused> {
-        self.check_forwarding()?;
-        let mut devices = Vec::new();
-        for told in self
-            .ask_all(|shards| Ask::DevicesOfSite(shards, listing.clone()))
-            .await?
-        {
-            let Told::Devices(some) = told else {
-                return Err(Refused::Unknown);
-            };
-            devices.extend(some);
-        }
+        let request = |shards| ListSiteDevices {
+            shards,
+            listing: listing.clone(),
+        };
+        let mut devices = self.0.0.scatter(request).await?.concat();
         devices.sort();
         devices.truncate(listing.limit);
         Ok(devices)
@@ -134,14 +126,10 @@ impl Executions {
         site: &str,
         report: SiteReport,
     ) -> Result<(), Refused> {
-        self.check_forwarding()?;
+        // The same release added both halves of command forwarding.
+        self.0.0.require::<ListSiteDevices>()?;
         let request = Request::ReportOfSite(site.to_owned(), Box::new(report));
         self.request(device, request).await.map(drop)
-    }
-
-    fn check_forwarding(&self) -> Result<(), Refused> {
-        let is_known = self.0.0.nodes.oldest_release() >= Release::V0_3;
-        is_known.then_some(()).ok_or(Refused::Unavailable)
     }
 
     /// Whether this node drives rollouts: the owner of the first shard does. Two that both think so do no harm.
@@ -152,11 +140,14 @@ impl Executions {
 
     /// For the driver: releases devices of a rollout until each of these shards has released so many.
     pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
-        let ask = |shards: Vec<ShardId>| {
+        let request = |shards: Vec<ShardId>| {
             let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
-            Ask::Release(rollout, theirs.copied().collect())
+            ReleaseDevices {
+                rollout,
+                quotas: theirs.copied().collect(),
+            }
         };
-        self.ask_all(ask).await.map(drop)
+        self.0.0.scatter(request).await.map(drop)
     }
 
     /// The same without absent devices, so a shard may stay below its quota. Owners of release 0.2 cannot leave them out.
@@ -165,43 +156,21 @@ impl Executions {
         rollout: u64,
         quotas: &[(ShardId, u64)],
     ) -> Result<(), Refused> {
-        if self.0.0.nodes.oldest_release() < Release::V0_3 {
+        if !self.0.0.supports::<ReleasePresentDevices>() {
             return self.release(rollout, quotas).await;
         }
-        let ask = |shards: Vec<ShardId>| {
+        let request = |shards: Vec<ShardId>| {
             let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
-            Ask::ReleasePresent(rollout, theirs.copied().collect())
+            ReleasePresentDevices {
+                rollout,
+                quotas: theirs.copied().collect(),
+            }
         };
-        self.ask_all(ask).await.map(drop)
+        self.0.0.scatter(request).await.map(drop)
     }
 
     /// For the driver: publishes an event.
     pub async fn publish(&self, event: Message) {
         self.0.local().common.outbox.publish(Arc::new(event)).await;
-    }
-
-    async fn ask_owner(&self, device: &ClientId, ask: Ask) -> Result<Told, Refused> {
-        let (inner, verb) = (&self.0.0, Verb::Executions(Box::new(ask)));
-        let shard = inner.fleet.shard(device);
-        told(inner.route_within(shard, verb, Patience::Long).await?)
-    }
-
-    async fn ask_all(&self, ask: impl Fn(Vec<ShardId>) -> Ask) -> Result<Vec<Told>, Refused> {
-        let verb = |shards| Verb::Executions(Box::new(ask(shards)));
-        self.0
-            .0
-            .scatter(verb)
-            .await?
-            .into_iter()
-            .map(told)
-            .collect()
-    }
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Executions(told) = answer {
-        Ok(*told)
-    } else {
-        Err(odd(&"executions", &answer))
     }
 }

@@ -22,14 +22,14 @@ use umbel_storage::{ledger::Refusal, table::Write};
 use super::{
     inbox::{Asker, Outcome, Work},
     rows,
-    sites::SiteIndex,
+    site_index::SiteIndex,
 };
 use crate::{
     feed::FleetEventKind,
     fleet::LocalFleet,
     metrics::{EXECUTIONS, PANICS},
     model::{EditError, Refused},
-    shard::Shard,
+    shard::{Shard, writer::ShardWriter},
 };
 
 /// Requests in one batch.
@@ -48,11 +48,12 @@ const SWEEP_EVERY: Duration = Duration::from_hours(1);
 
 /// Serves a shard whenever this node owns it.
 pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
+    let writer = ShardWriter::default();
     loop {
         let executor = Executor {
             fleet: &fleet,
             shard: &shard,
-            is_in_doubt: false,
+            writer: &writer,
             sweep: (Instant::now() + SWEEP_EVERY, None),
         };
         // Nothing of an executor outlives it: the next one begins with the rows.
@@ -67,8 +68,7 @@ pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
 struct Executor<'a> {
     fleet: &'a LocalFleet,
     shard: &'a Arc<Shard>,
-    /// A batch may still be on its way into the log.
-    is_in_doubt: bool,
+    writer: &'a ShardWriter,
     /// When commands are swept next, and after which key.
     sweep: (Instant, Option<String>),
 }
@@ -161,11 +161,8 @@ impl Executor<'_> {
         }
     }
 
-    async fn load(&mut self, term: Term) -> Result<Tenure, Refused> {
-        if self.is_in_doubt {
-            self.propose(term, vec![rows::barrier()]).await?;
-            self.is_in_doubt = false;
-        }
+    async fn load(&self, term: Term) -> Result<Tenure, Refused> {
+        let _settled = self.writer.lock(self.shard).await?;
         let shard = Arc::clone(self.shard);
         let tracker = spawn_blocking(move || rows::load(&shard)).await;
         let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
@@ -264,13 +261,14 @@ impl Executor<'_> {
         Ok(())
     }
 
-    async fn propose(&mut self, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
-        let ledger = &self.shard.common.ledger;
+    async fn propose(&self, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
+        let mut writer = self.writer.lock(self.shard).await?;
+        // The batch was decided before the lock was taken.
+        self.shard.still(term)?;
         for _ in 0..BUSY_TRIES {
-            let outcome = ledger.propose(self.shard.id, term, writes.clone()).await;
-            self.is_in_doubt |= outcome == Err(Refusal::Unknown);
-            if outcome != Err(Refusal::Busy) {
-                return Ok(outcome?);
+            let outcome = writer.commit(writes.clone()).await;
+            if outcome != Err(Refusal::Busy.into()) {
+                return outcome;
             }
             sleep(BUSY_PAUSE).await;
         }

@@ -12,7 +12,7 @@ use umbel_core::{
     ids::ClientId,
 };
 
-use super::sites::SiteIndex;
+use super::site_index::SiteIndex;
 use crate::model::Refused;
 
 /// Requests that may wait in one shard.

@@ -4,25 +4,24 @@
 //! wakes no actor for a job or a command. Counts and lists are read from the [`rows`], past it. `umbel_core::execution` has
 //! every rule.
 
+pub(crate) mod client;
 mod executor;
 pub(crate) mod inbox;
-pub(crate) mod lists;
-pub(crate) mod rows;
-mod sites;
+mod queries;
+mod rows;
+pub(crate) mod rpc;
+mod site_index;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
-use futures_util::future::try_join_all;
-use tokio::task::{JoinSet, spawn_blocking};
-use umbel_core::{ids::ShardId, rollout::Rollouts};
+use tokio::task::JoinSet;
+use umbel_core::rollout::Rollouts;
 
-use self::inbox::Work;
-use crate::{
-    fleet::LocalFleet,
-    model::Refused,
-    remote::executions::{Ask, Told},
-    shard::Shard,
-};
+use crate::fleet::LocalFleet;
+
+pub use self::rpc::{ExecutionPage, Listing, Of, SiteListing};
 
 impl LocalFleet {
     /// Has executions follow these rollouts from now on. The configurations that they name have to be adopted before.
@@ -37,52 +36,4 @@ impl LocalFleet {
         let mut executors: JoinSet<()> = executors.collect();
         while executors.join_next().await.is_some() {}
     }
-}
-
-/// Answers for the shards of this node. A request takes its place in the order of its device at the first poll.
-pub(crate) async fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused> {
-    match ask {
-        Ask::Device(device, id, request) => {
-            let shard = fleet.shard(&device);
-            let work = Work::Request(device, id, Box::new(request));
-            shard.executions.submit(work).await.map(Told::Reply)
-        },
-        Ask::Release(rollout, quotas) => {
-            release(fleet, quotas, |up_to| Work::Release(rollout, up_to)).await
-        },
-        Ask::ReleasePresent(rollout, quotas) => {
-            release(fleet, quotas, |up_to| Work::ReleasePresent(rollout, up_to)).await
-        },
-        Ask::Progress(shards, rollouts) => {
-            let shards = fleet.owned(&shards)?;
-            let read = spawn_blocking(move || lists::progress(&shards, &rollouts)).await;
-            read.unwrap_or(Err(Refused::Stopping)).map(Told::Progress)
-        },
-        Ask::DevicesOfSite(shards, listing) => {
-            let shards = fleet.owned(&shards)?;
-            let of = |shard: &Arc<Shard>| shard.executions.sites.lock().devices(&listing);
-            Ok(Told::Devices(shards.iter().flat_map(of).collect()))
-        },
-        Ask::List(shards, listing) => {
-            let shards = fleet.owned(&shards)?;
-            let read = spawn_blocking(move || lists::page(&shards, &listing)).await;
-            read.unwrap_or(Err(Refused::Stopping)).map(Told::Page)
-        },
-    }
-}
-
-async fn release(
-    fleet: &LocalFleet,
-    quotas: Vec<(ShardId, u64)>,
-    work: impl Fn(u64) -> Work,
-) -> Result<Told, Refused> {
-    let works: Vec<_> = quotas
-        .into_iter()
-        .map(|(shard, up_to)| (shard, work(up_to)))
-        .collect();
-    let released = works.into_iter().map(|(shard, work)| async move {
-        let shard = fleet.numbered(shard).ok_or(Refused::NotOwner)?;
-        shard.executions.submit(work).await
-    });
-    try_join_all(released).await.map(|_| Told::Released)
 }

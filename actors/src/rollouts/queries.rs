@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use umbel_core::execution::{Execution, Key, Store as _};
 
-use super::rows;
-use crate::{
-    fleet::query::PAGE_MAX,
-    model::Refused,
-    remote::executions::{ExecutionPage, Listing, Of, ShardProgress},
-    shard::Shard,
+use super::{
+    rows,
+    rpc::{ExecutionPage, Listing, Of, ShardProgress},
 };
+use crate::{model::Refused, rpc::pagination::trim_page, search::query::PAGE_MAX, shard::Shard};
 
 /// Rows of one shard that are looked at for a page.
 const LOOKS_MAX: usize = 2_048;
@@ -105,25 +103,25 @@ fn take(
 
 /// Pages as one. What lies behind the end of the shortest look is on the next.
 pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
-    let looked = pages.iter().filter_map(|page| page.next.clone()).min();
-    let all = pages.into_iter().flat_map(|page| page.executions);
-    let mut all: Vec<_> = all.map(|one| (rows::key(&one.key), one)).collect();
-    all.retain(|(key, _)| looked.as_ref().is_none_or(|looked| key <= looked));
-    all.sort_by(|(one, _), (other, _)| one.cmp(other));
-    let (mut executions, mut bytes, mut last) = (Vec::new(), 0, None);
-    for (key, execution) in all {
-        if executions.len() >= limit.clamp(1, PAGE_MAX) || bytes > PAGE_BYTES_MAX {
-            return ExecutionPage {
-                executions,
-                next: last,
-            };
-        }
+    let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
+    let mut executions: Vec<_> = pages.into_iter().flat_map(|page| page.executions).collect();
+    let key = |execution: &Execution| rows::key(&execution.key);
+    let mut next = trim_page(
+        &mut executions,
+        cursors,
+        limit.clamp(1, PAGE_MAX),
+        key,
+        Ord::cmp,
+    );
+    let mut bytes = 0;
+    let overflow = executions.iter().position(|execution| {
+        let is_full = bytes > PAGE_BYTES_MAX;
         bytes += execution.weight();
-        last = Some(key);
-        executions.push(execution);
+        is_full
+    });
+    if let Some(count) = overflow {
+        executions.truncate(count);
+        next = executions.last().map(key);
     }
-    ExecutionPage {
-        executions,
-        next: looked,
-    }
+    ExecutionPage { executions, next }
 }

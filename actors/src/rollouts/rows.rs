@@ -23,7 +23,7 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use crate::{fleet::query, model::Refused, records, shard::Shard, site_sync};
+use crate::{model::Refused, records, search::query, shard::Shard, sites};
 
 const FORMAT: u8 = 1;
 /// Rows read at once.
@@ -72,11 +72,6 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
         .iter()
         .map(|(id, one)| write(progress_key(*id), one.as_ref()));
     executions.chain(purged).chain(progress).collect()
-}
-
-/// A write that changes nothing: no row has this key.
-pub(super) fn barrier() -> Write {
-    Write::delete(Table::Execution, PROGRESS)
 }
 
 fn decode<T: DeserializeOwned>(shard: &Shard, value: &[u8]) -> Result<T, Refused> {
@@ -213,7 +208,7 @@ impl Store for Shard {
         let (Some(party), Some(device)) = (party, device.as_device()) else {
             return Ok(false);
         };
-        let outbox = site_sync::rows::Changes::new(self.rows(), &party, self.common.clock.shared());
+        let outbox = sites::rows::Changes::new(self.rows(), &party, self.common.clock.shared());
         let shadow = shadow.map(|kind| Item::Shadow(device.clone(), kind.clone()));
         for item in shadow.into_iter().chain([Item::Device(device)]) {
             if outbox.is_queued(&outbox.load(&item)?)? {

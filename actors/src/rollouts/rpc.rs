@@ -1,47 +1,49 @@
 //! What nodes ask each other about executions of rollouts and commands.
 
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     catalog::Name,
     execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
-    ids::{ClientId, ShardId},
+    ids::{ClientId, NodeId, ShardId},
     query::Query,
 };
 
-/// A question.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// About one device.
-    Device(ClientId, RequestId, Request),
-    /// Release devices of this rollout, until each of these shards has released so many. Twice is once.
-    Release(u64, Vec<(ShardId, u64)>),
-    /// How far these shards are with these rollouts.
-    Progress(Vec<ShardId>, Vec<u64>),
-    /// A page from these shards.
-    List(Vec<ShardId>, Listing),
-    /// Like [`Ask::Release`], without absent devices. Since release 0.3.
-    ReleasePresent(u64, Vec<(ShardId, u64)>),
-    /// The first devices of each of these shards that have open commands for a site. Since release 0.3.
-    DevicesOfSite(Vec<ShardId>, SiteListing),
+use super::{inbox::Work, queries};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+    shard::Shard,
+};
+
+requests! {
+    pub enum RolloutRequest -> RolloutResponse {
+        Device(ExecutionCall) since V0_2,
+        Release(ReleaseDevices) since V0_2,
+        Progress(GetProgress) since V0_2,
+        List(ListExecutions) since V0_2,
+        ReleasePresent(ReleasePresentDevices) since V0_3,
+        DevicesOfSite(ListSiteDevices) since V0_3,
+    }
 }
 
-/// Its answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// To [`Ask::Device`].
-    Reply(Result<Reply, Rejection>),
-    /// To [`Ask::Release`].
-    Released,
-    /// To [`Ask::Progress`].
-    Progress(Vec<ShardProgress>),
-    /// To [`Ask::List`].
-    Page(ExecutionPage),
-    /// To [`Ask::DevicesOfSite`].
-    Devices(Vec<ClientId>),
+responses! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum RolloutResponse {
+        Reply(Result<Reply, Rejection>),
+        Released(()),
+        Progress(Vec<ShardProgress>),
+        Page(ExecutionPage),
+        Devices(Vec<ClientId>),
+    }
 }
 
 /// How far a rollout is in a shard.
-pub type ShardProgress = (u64, ShardId, Progress);
+pub(super) type ShardProgress = (u64, ShardId, Progress);
 
 /// Whose executions are listed, and in which order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,20 +101,129 @@ pub struct ExecutionPage {
     pub next: Option<String>,
 }
 
-impl Ask {
-    /// The device whose owner has to answer; none for what several answer.
-    pub(crate) const fn device(&self) -> Option<&ClientId> {
-        match self {
-            Self::Device(device, ..) => Some(device),
-            Self::Release(..)
-            | Self::ReleasePresent(..)
-            | Self::Progress(..)
-            | Self::List(..)
-            | Self::DevicesOfSite(..) => None,
-        }
+/// About one device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecutionCall {
+    pub device: ClientId,
+    pub id: RequestId,
+    pub request: Request,
+}
+
+impl Rpc for ExecutionCall {
+    type Reply = Result<Reply, Rejection>;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
     }
 
-    pub(crate) const fn is_change(&self) -> bool {
-        matches!(self, Self::Device(_, _, request) if request.is_change())
+    fn is_write(&self) -> bool {
+        self.request.is_change()
     }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard(&self.device);
+        let work = Work::Request(self.device, self.id, Box::new(self.request));
+        shard.executions.submit(work).await
+    }
+}
+
+/// Release devices of this rollout, until each of these shards has released so many. Twice is once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseDevices {
+    pub rollout: u64,
+    pub quotas: Vec<(ShardId, u64)>,
+}
+
+impl Rpc for ReleaseDevices {
+    type Reply = ();
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        release(fleet, self.quotas, |up_to| {
+            Work::Release(self.rollout, up_to)
+        })
+        .await
+    }
+}
+
+/// How far these shards are with these rollouts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetProgress {
+    pub shards: Vec<ShardId>,
+    pub rollouts: Vec<u64>,
+}
+
+impl Rpc for GetProgress {
+    type Reply = Vec<ShardProgress>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| queries::progress(shards, &self.rollouts);
+        fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// A page from these shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListExecutions {
+    pub shards: Vec<ShardId>,
+    pub listing: Listing,
+}
+
+impl Rpc for ListExecutions {
+    type Reply = ExecutionPage;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| queries::page(shards, &self.listing);
+        fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// Like [`ReleaseDevices`], without absent devices.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasePresentDevices {
+    pub rollout: u64,
+    pub quotas: Vec<(ShardId, u64)>,
+}
+
+impl Rpc for ReleasePresentDevices {
+    type Reply = ();
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        release(fleet, self.quotas, |up_to| {
+            Work::ReleasePresent(self.rollout, up_to)
+        })
+        .await
+    }
+}
+
+/// The first devices of each of these shards that have open commands for a site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSiteDevices {
+    pub shards: Vec<ShardId>,
+    pub listing: SiteListing,
+}
+
+impl Rpc for ListSiteDevices {
+    type Reply = Vec<ClientId>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shards = fleet.owned(&self.shards)?;
+        let of = |shard: &Arc<Shard>| shard.executions.sites.lock().devices(&self.listing);
+        Ok(shards.iter().flat_map(of).collect())
+    }
+}
+
+async fn release(
+    fleet: &LocalFleet,
+    quotas: Vec<(ShardId, u64)>,
+    work: impl Fn(u64) -> Work,
+) -> Result<(), Refused> {
+    let works: Vec<_> = quotas
+        .into_iter()
+        .map(|(shard, up_to)| (shard, work(up_to)))
+        .collect();
+    let released = works.into_iter().map(|(shard, work)| async move {
+        let shard = fleet.numbered(shard).ok_or(Refused::NotOwner)?;
+        shard.executions.submit(work).await
+    });
+    try_join_all(released).await.map(drop)
 }

@@ -7,7 +7,7 @@ use umbel_core::{
     ids::ClientId,
 };
 
-use crate::remote::executions::SiteListing;
+use super::rpc::SiteListing;
 
 /// Follows what is committed. It is empty in a cluster without sites.
 #[derive(Default)]

@@ -1,5 +1,7 @@
 //! Nothing is told of an execution before it is committed, and what is stored and sent keeps its bytes.
 
+use std::{sync::Arc, time::Duration};
+
 use umbel_core::{
     catalog::{Catalog, Name},
     execution::{
@@ -8,16 +10,21 @@ use umbel_core::{
     },
     ids::ShardId,
     rollout::{Cancel, Order},
+    time::Timestamp,
 };
 use umbel_storage::{ledger::Refusal, table::Operation};
 
-use super::{wire::hex, *};
-use crate::{
-    executions::rows,
-    remote::{
-        self,
-        executions::{Ask, ExecutionPage, Listing, Of, SiteListing, Told},
+use super::{
+    rows,
+    rpc::{
+        ExecutionCall, ExecutionPage, GetProgress, ListExecutions, ListSiteDevices, Listing, Of,
+        ReleaseDevices, ReleasePresentDevices, RolloutRequest, RolloutResponse, SiteListing,
     },
+};
+use crate::{
+    Refused,
+    rpc::{FleetRequest, FleetResponse},
+    tests::{wire_format::hex, *},
 };
 
 fn name(text: &str) -> Name {
@@ -181,7 +188,13 @@ fn messages_about_executions_keep_their_bytes() {
         reason: None,
         result: None,
     };
-    let of_device = |request| Ask::Device(client("d"), [1, 2, 3], request);
+    let of_device = |request| {
+        RolloutRequest::Device(ExecutionCall {
+            device: client("d"),
+            id: [1, 2, 3],
+            request,
+        })
+    };
     let asked = [
         of_device(execution::Request::Update(update)),
         of_device(execution::Request::Respond(response)),
@@ -189,14 +202,26 @@ fn messages_about_executions_keep_their_bytes() {
             source: Source::Rollout(3),
             force: true,
         }),
-        Ask::Release(3, vec![(ShardId(4), 5)]),
-        Ask::Progress(vec![ShardId(4)], vec![3]),
-        Ask::List(vec![ShardId(4)], listing(Of::CommandsOf(client("d")))),
-        Ask::ReleasePresent(3, vec![(ShardId(4), 5)]),
+        RolloutRequest::Release(ReleaseDevices {
+            rollout: 3,
+            quotas: vec![(ShardId(4), 5)],
+        }),
+        RolloutRequest::Progress(GetProgress {
+            shards: vec![ShardId(4)],
+            rollouts: vec![3],
+        }),
+        RolloutRequest::List(ListExecutions {
+            shards: vec![ShardId(4)],
+            listing: listing(Of::CommandsOf(client("d"))),
+        }),
+        RolloutRequest::ReleasePresent(ReleasePresentDevices {
+            rollout: 3,
+            quotas: vec![(ShardId(4), 5)],
+        }),
     ];
     assert_eq!(
         asked
-            .map(|ask| hex(&remote::Verb::Executions(Box::new(ask))))
+            .map(|ask| hex(&FleetRequest::Rollouts(Box::new(ask))))
             .to_vec(),
         [
             "1b0001640102030300016a01010102050001",
@@ -209,12 +234,12 @@ fn messages_about_executions_keep_their_bytes() {
         ]
     );
     let told = [
-        Told::Reply(Ok(execution::Reply::default())),
-        Told::Reply(Err(Code::InternalError.because("m"))),
-        Told::Page(ExecutionPage::default()),
+        RolloutResponse::Reply(Ok(execution::Reply::default())),
+        RolloutResponse::Reply(Err(Code::InternalError.because("m"))),
+        RolloutResponse::Page(ExecutionPage::default()),
     ];
     assert_eq!(
-        told.map(|told| hex(&remote::Answer::Executions(Box::new(told))))
+        told.map(|told| hex(&FleetResponse::Rollouts(Box::new(told))))
             .to_vec(),
         ["1800000000", "18000109016d00", "18030000"]
     );
@@ -244,10 +269,16 @@ fn messages_about_the_commands_of_a_site_keep_their_bytes() {
         limit: 7,
     };
     assert_eq!(
-        hex(&Ask::DevicesOfSite(vec![ShardId(4)], listing)),
+        hex(&RolloutRequest::DevicesOfSite(ListSiteDevices {
+            shards: vec![ShardId(4)],
+            listing
+        })),
         "0501040173010007"
     );
-    assert_eq!(hex(&Told::Devices(vec![client("d")])), "04010164");
+    assert_eq!(
+        hex(&RolloutResponse::Devices(vec![client("d")])),
+        "04010164"
+    );
     assert_eq!(
         hex(&execution::Request::FetchForSite("s".to_owned())),
         "0b0173"

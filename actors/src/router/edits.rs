@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use umbel_core::{device::Input, ids::DeviceId};
 
-use super::{FleetRouter, odd};
+use super::FleetRouter;
 use crate::{
+    fleet::rpc::{Edit, EditDevice, EditReply},
     model::{DeviceView, EditError, Refused},
-    remote::{Answer, Edit, Verb},
 };
 
 impl FleetRouter {
@@ -50,12 +50,9 @@ impl FleetRouter {
                 done => return done,
             }
         }
-        let answer = self.ask_edit(device, Edit::Delete { if_match }).await?;
-        if answer == Answer::Done {
-            Ok(())
-        } else {
-            Err(edit_error(device, answer))
-        }
+        self.ask_edit(device, Edit::Delete { if_match })
+            .await
+            .map(drop)
     }
 
     async fn edit(
@@ -71,29 +68,16 @@ impl FleetRouter {
                 done => return done,
             }
         }
-        let answer = self.ask_edit(device, edit).await?;
-        if let Answer::Edited(view) = answer {
-            Ok(*view)
-        } else {
-            Err(edit_error(device, answer))
-        }
+        let view = self.ask_edit(device, edit).await?;
+        view.ok_or(EditError::Refused(Refused::Unknown))
     }
 
-    async fn ask_edit(&self, device: &DeviceId, edit: Edit) -> Result<Answer, Refused> {
-        let verb = Verb::Edit {
-            call: self.0.call(),
+    async fn ask_edit(&self, device: &DeviceId, edit: Edit) -> EditReply {
+        let request = EditDevice {
+            call: self.0.new_call(),
             device: device.clone(),
             edit,
         };
-        let shard = self.0.fleet.shard(&device.clone().into());
-        self.0.route(shard, verb).await
-    }
-}
-
-fn edit_error(device: &DeviceId, answer: Answer) -> EditError {
-    if let Answer::NotEdited(why) = answer {
-        why
-    } else {
-        EditError::Refused(odd(device, &answer))
+        self.0.call(request).await?
     }
 }

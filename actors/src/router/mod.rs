@@ -1,39 +1,11 @@
 //! Router of the cluster: sends each command to the owner of its device.
 //!
 //! A verb whose device lives on this node goes straight to its actor: nothing is encoded, no task is made. Otherwise it
-//! goes to the owner as a [`crate::remote::Verb`]. What this node holds as a gateway stands in `gateway.rs`; what it
-//! does about it now and then, in `reconciliation.rs`.
+//! goes to the owner as a [`FleetRequest`]. What this node holds as a gateway stands in `gateway/connections.rs`; what it
+//! does about it now and then, in `gateway/reconciliation.rs`.
 
-mod alerts;
-mod audit;
-pub(crate) mod certificate_upkeep;
-mod certificates;
-mod comparison;
-mod concurrency;
-pub(crate) mod controllers;
 mod edits;
-mod event_sinks;
-pub(crate) mod events;
-mod executions;
-mod forwarding;
-mod frames;
-mod gateway;
-mod heartbeats;
-mod held_connections;
-mod kv;
-pub(crate) mod list_sync;
-mod lists;
-mod map;
-mod profiles;
-mod pulse;
-mod reconciliation;
-mod route;
 mod shadows;
-pub(crate) mod site_sync;
-mod sorted;
-mod streams;
-mod tally;
-mod wills;
 
 use std::{
     collections::BTreeSet,
@@ -47,34 +19,36 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 use umbel_core::{
-    cluster::Release,
     device::{Connect, Disconnect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
     stream::SinkPort,
 };
 use umbel_storage::nodes::Nodes;
 
-pub use alerts::AlertStore;
-pub use executions::{Executions, RolloutProgress};
-pub use kv::KvStore;
-pub use profiles::Committed;
-pub use pulse::{Opened, Pulse};
-pub use reconciliation::Rounds;
-pub use streams::{StreamStatuses, Tapped};
-
-use self::{
-    concurrency::Turns,
-    forwarding::Queues,
-    gateway::{Disclaimed, Gateway},
-    route::{Orphans, Way},
-};
 use crate::{
+    controllers::frames,
     feed::Events,
-    fleet::{self, LocalFleet},
+    fleet::{
+        self, LocalFleet,
+        rpc::{GetClient, ListNamedShadows, Unquarantine},
+    },
+    gateway::{
+        activity::{Opened, Pulse},
+        concurrency::Turns,
+        connections::{Disclaimed, Gateway},
+        reconciliation::Rounds,
+        rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
+    },
     metrics::ForwardMeters,
     model::{DeviceView, NamedPage, Refused},
     ports::Peers,
-    remote::{Answer, Call, Opening, RequestId, Verb},
+    profiles,
+    rpc::{
+        Call, FleetRequest, FleetResponse, RequestId,
+        route::{Orphans, Patience, Way},
+        server,
+    },
+    streams::forwarding::Queues,
 };
 
 /// How long things may take between nodes.
@@ -119,38 +93,38 @@ pub struct Superseded;
 
 /// Every device and application of the cluster, by name. Cheap to clone.
 #[derive(Clone)]
-pub struct FleetRouter(Arc<Inner>);
+pub struct FleetRouter(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
-    fleet: LocalFleet,
-    nodes: Arc<dyn Nodes>,
-    peers: Arc<dyn Peers>,
-    me: NodeId,
-    boot: u64,
-    timing: Timing,
-    gateway: Gateway,
-    orphans: Orphans,
+    pub(crate) fleet: LocalFleet,
+    pub(crate) nodes: Arc<dyn Nodes>,
+    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) me: NodeId,
+    pub(crate) boot: u64,
+    pub(crate) timing: Timing,
+    pub(crate) gateway: Gateway,
+    pub(crate) orphans: Orphans,
     /// Connects that are under way.
-    turns: Turns,
+    pub(crate) turns: Turns,
     /// Ends that are under way one by one. Of a fleet that goes all at once most are told together, by the rounds.
-    ends: Turns,
+    pub(crate) ends: Turns,
     /// Ends wait for the rounds.
-    has_left: AtomicBool,
+    pub(crate) has_left: AtomicBool,
     /// Shards to compare with their owner although nothing moved.
-    dirty: Mutex<BTreeSet<ShardId>>,
-    prompt: Notify,
-    numbers: AtomicU64,
+    pub(crate) dirty: Mutex<BTreeSet<ShardId>>,
+    pub(crate) prompt: Notify,
+    pub(crate) numbers: AtomicU64,
     /// Counts what was noted in the audit log, so that all shards take turns.
-    entries: AtomicUsize,
+    pub(crate) entries: AtomicUsize,
     /// Reports on their way to owners.
-    reports: Queues,
+    pub(crate) reports: Queues,
     /// Messages of controllers that wait for their metadata.
-    frames: frames::FrameQueue,
+    pub(crate) frames: frames::FrameQueue,
     /// Whoever changes that metadata through this node.
-    metadata_edits: tokio::sync::Mutex<()>,
-    sinks: OnceLock<Arc<dyn SinkPort>>,
-    profiles: profiles::Interpreter,
-    meters: ForwardMeters,
+    pub(crate) metadata_edits: tokio::sync::Mutex<()>,
+    pub(crate) sinks: OnceLock<Arc<dyn SinkPort>>,
+    pub(crate) profiles: profiles::Interpreter,
+    pub(crate) meters: ForwardMeters,
 }
 
 impl FleetRouter {
@@ -194,8 +168,8 @@ impl FleetRouter {
     }
 
     /// Answers another node.
-    pub async fn serve(&self, from: NodeId, verb: Verb) -> Answer {
-        fleet::serve(&self.0.fleet, from, verb).await
+    pub async fn serve(&self, from: NodeId, request: FleetRequest) -> FleetResponse {
+        server::serve(&self.0.fleet, from, request).await
     }
 
     /// As [`Self::open`]; a connection that was taken over at once counts as one of which nobody knows.
@@ -225,17 +199,13 @@ impl FleetRouter {
         let opened = if let Some(opened) = local {
             opened
         } else {
-            let verb = Verb::Connect(Box::new(Opening {
-                call: inner.call(),
+            let request = Box::new(OpenSession {
+                call: inner.new_call(),
                 client: client.clone(),
                 connect,
                 ended,
-            }));
-            match inner.route(shard, verb).await {
-                Ok(Answer::Opened(opened)) => Ok(opened),
-                Ok(other) => Err(odd(client, &other)),
-                Err(why) => Err(why),
-            }
+            });
+            inner.call_shard(shard, request, Patience::Short).await
         };
         let mut is_superseded = false;
         let held = opened.and_then(|opened| {
@@ -314,17 +284,13 @@ impl FleetRouter {
             Err(_elsewhere) => {
                 let ends = vec![(client.clone(), end)];
                 let shard_id = shard.id;
-                let verb = Verb::Ended {
+                let request = RecordDisconnects {
                     shard: shard_id,
                     ends,
                 };
-                match inner.route(shard, verb).await {
-                    Ok(Answer::Recorded(recorded)) if recorded.is_empty() => {
-                        Err(Refused::Overloaded)
-                    },
-                    Ok(Answer::Recorded(_)) => Ok(()),
-                    Ok(other) => Err(odd(client, &other)),
-                    Err(why) => Err(why),
+                match inner.call_shard(shard, request, Patience::Short).await {
+                    Ok(recorded) if recorded.is_empty() => Err(Refused::Overloaded),
+                    recorded => recorded.map(drop),
                 }
             },
         };
@@ -341,13 +307,8 @@ impl FleetRouter {
         let shard = inner.fleet.shard(client);
         inner.gateway.forget(shard.id, client, epoch);
         let client = client.clone();
-        match inner.route(shard, Verb::Lost { client, epoch }).await {
-            Ok(_) => Ok(()),
-            Err(why) => {
-                inner.soil(shard.id);
-                Err(why)
-            },
-        }
+        let marked = inner.call(MarkConnectionLost { client, epoch }).await;
+        marked.inspect_err(|_| inner.soil(shard.id))
     }
 
     /// An owner wants a connection of this node ended that is not there, or not yet: what is held of its shard is
@@ -367,16 +328,14 @@ impl FleetRouter {
         let inner = &self.0;
         match inner.way(inner.fleet.shard(client)) {
             Way::Here => inner.fleet.failed(client, message),
-            Way::There(owner) if inner.nodes.oldest_release() >= Release::V0_2 => {
+            Way::There(owner) => {
                 let client = client.clone();
-                if let Err(error) = inner
-                    .peers
-                    .tell(owner.node, &Verb::Failed { client, message })
+                if let Err(error) = inner.notify(owner.node, RecordClientError { client, message })
                 {
                     tracing::debug!(%error, "cannot send a client's error to the owner");
                 }
             },
-            Way::There(_) | Way::Nowhere => {},
+            Way::Nowhere => {},
         }
     }
 
@@ -400,14 +359,8 @@ impl FleetRouter {
             Err(Refused::NotOwner) => {},
             read => return read,
         }
-        let shard = inner.fleet.shard(client);
         let client = client.clone();
-        let answer = inner.route(shard, Verb::Client { client }).await?;
-        if let Answer::Client(view) = answer {
-            Ok(view.map(|view| *view))
-        } else {
-            Err(odd(&"client", &answer))
-        }
+        Ok(inner.call(GetClient { client }).await?.map(|view| *view))
     }
 
     /// A page of the names of a device's shadows. Wakes nobody.
@@ -422,31 +375,18 @@ impl FleetRouter {
             Err(Refused::NotOwner) => {},
             read => return read,
         }
-        let verb = Verb::Named {
+        let request = ListNamedShadows {
             device: device.clone(),
             after: after.cloned(),
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
-        let shard = inner.fleet.shard(&device.clone().into());
-        let answer = inner.route(shard, verb).await?;
-        if let Answer::Named(page) = answer {
-            Ok(page)
-        } else {
-            Err(odd(device, &answer))
-        }
+        inner.call(request).await
     }
 
     /// Lets a device out of quarantine; false when it was not in it.
     pub async fn release(&self, client: &ClientId) -> Result<bool, Refused> {
-        let inner = &self.0;
-        let shard = inner.fleet.shard(client);
         let client = client.clone();
-        let answer = inner.route(shard, Verb::Release { client }).await?;
-        if let Answer::Released(released) = answer {
-            Ok(released)
-        } else {
-            Err(odd(&"client", &answer))
-        }
+        self.0.call(Unquarantine { client }).await
     }
 
     /// The node that holds a client's connection, or may, if this node owns the client.
@@ -467,7 +407,7 @@ impl FleetRouter {
 
 impl Inner {
     /// A command that was not sent before.
-    fn call(&self) -> Call {
+    pub(crate) fn new_call(&self) -> Call {
         Call {
             id: RequestId {
                 gateway: self.me,
@@ -479,14 +419,8 @@ impl Inner {
     }
 
     /// What is held of a shard has to be compared with its owner.
-    fn soil(&self, shard: ShardId) {
+    pub(crate) fn soil(&self, shard: ShardId) {
         self.dirty.lock().insert(shard);
         self.prompt.notify_one();
     }
-}
-
-/// Another node answered something else than was asked: a fault of ours, and the outcome is what it says.
-fn odd(subject: &dyn std::fmt::Display, answer: &Answer) -> Refused {
-    tracing::error!(%subject, ?answer, "internal error: unexpected reply from a shard owner");
-    Refused::Unknown
 }

@@ -1,14 +1,17 @@
 //! Requests to shadows, wherever the device's owner is.
 
+use tokio::time::Instant;
 use umbel_core::{
     ids::{ClientId, DeviceId},
     shadow::{self, Request},
 };
+use umbel_storage::nodes::Reach;
 
-use super::{FleetRouter, Inner, odd, route::Patience};
+use super::{FleetRouter, Inner};
 use crate::{
+    fleet::rpc::{ReadStaleShadow, ShadowCall},
     model::Refused,
-    remote::{Answer, Verb},
+    rpc::route::Patience,
 };
 
 impl FleetRouter {
@@ -63,6 +66,27 @@ impl FleetRouter {
 }
 
 impl Inner {
+    /// Reads a shadow at whichever other node keeps a copy.
+    async fn glance_elsewhere(
+        &self,
+        device: &DeviceId,
+        request: Request,
+    ) -> Result<shadow::Reply, Refused> {
+        let deadline = Instant::now() + self.timing.deadline;
+        let request = ReadStaleShadow {
+            device: device.clone(),
+            request,
+        };
+        let peers = self.nodes.peers();
+        for peer in peers.iter().filter(|peer| peer.reach == Reach::Connected) {
+            let within = deadline.saturating_duration_since(Instant::now());
+            if let Ok(Ok(reply)) = self.call_node(peer.node, request.clone(), within).await {
+                return Ok(reply);
+            }
+        }
+        Err(Refused::Unavailable)
+    }
+
     async fn ask_shadow(
         &self,
         device: &DeviceId,
@@ -81,16 +105,11 @@ impl Inner {
                 done => return done,
             }
         }
-        let verb = Verb::Shadow {
-            call: self.call(),
+        let request = ShadowCall {
+            call: self.new_call(),
             device: device.clone(),
             request,
         };
-        let answer = self.route_within(shard, verb, patience).await?;
-        if let Answer::Shadow(reply) = answer {
-            Ok(reply)
-        } else {
-            Err(odd(device, &answer))
-        }
+        self.call_shard(shard, request, patience).await
     }
 }

@@ -1,427 +1,165 @@
-//! What nodes ask each other about devices, and what they answer.
+//! Typed RPC between nodes.
 //!
-//! These types go over the wire between releases: a variant or field is only ever added at the end, and a field only
-//! together with a new format number of the link.
+//! To add a request, in the `rpc.rs` of its feature:
+//!
+//! 1. Define a struct and implement [`Rpc`] for it.
+//! 2. Append a row to the `requests!` table, with the first release that handles it.
+//! 3. If the reply type is new, append it to the `responses!` table.
+//!
+//! Send it with `call` (to one shard owner), `scatter` or `gather` (to all shard owners), or `call_node`.
 
-pub mod alerts;
-mod arguments;
-pub mod certificates;
-pub mod controllers;
-mod digest;
-pub mod events;
-pub mod executions;
-pub mod heartbeats;
-pub mod kv;
-pub mod list_sync;
-pub mod map;
-pub mod reports;
-pub mod site_sync;
-pub mod sorted;
-mod view;
+pub(crate) mod client;
+mod device_view;
+pub(crate) mod macros;
+pub(crate) mod pagination;
+mod protocol;
+pub(crate) mod route;
+mod scatter_gather;
+pub(crate) mod server;
+
+use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    audit,
-    device::{Disconnect, Opened},
-    ids::{ClientId, DeviceId, SessionEpoch, ShadowName, ShardId},
-    index::{DeviceMap, Tally},
-    shadow::{Reply, Request},
-};
-use umbel_storage::nodes::Owner;
-
-pub use self::{
-    arguments::{Call, Count, Edit, Find, Look, Opening, Over, RequestId, Resync, Resynced},
-    digest::{Digest, Summary},
-};
-use crate::model::{
-    ConfigurationProgress, Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page,
-    Quarantined, Refused,
+    cluster::Release,
+    ids::{NodeId, ShardId},
 };
 
-/// What one node asks of another.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verb {
-    /// Open a session.
-    Connect(Box<Opening>),
-    /// Connections ended.
-    Ended {
-        /// In which shard.
-        shard: ShardId,
-        /// Which.
-        ends: Vec<(ClientId, Disconnect)>,
-    },
-    /// A connection is given up without a word, so that its client can come back elsewhere within its grace.
-    Lost {
-        /// Whose.
-        client: ClientId,
-        /// Which.
-        epoch: SessionEpoch,
-    },
-    /// A request to a shadow.
-    Shadow {
-        /// The sending.
-        call: Call,
-        /// Whose shadow.
-        device: DeviceId,
-        /// What.
-        request: Request,
-    },
-    /// A read of a shadow as any replica has it.
-    Glance {
-        /// Whose shadow.
-        device: DeviceId,
-        /// A get.
-        request: Request,
-    },
-    /// An operator changes a device.
-    Edit {
-        /// The sending.
-        call: Call,
-        /// Which.
-        device: DeviceId,
-        /// How.
-        edit: Edit,
-    },
-    /// One client.
-    Client {
-        /// Which.
-        client: ClientId,
-    },
-    /// Names of a device's shadows.
-    Named {
-        /// Whose.
-        device: DeviceId,
-        /// After this one.
-        after: Option<ShadowName>,
-        /// At most so many.
-        limit: u32,
-    },
-    /// Devices of some shards, in id order.
-    Devices {
-        /// Of which.
-        shards: Vec<ShardId>,
-        /// Which.
-        filter: Filter,
-        /// After this one.
-        after: Option<DeviceId>,
-        /// At most so many.
-        limit: u32,
-    },
-    /// Numbers of some shards.
-    Counts {
-        /// Of which.
-        shards: Vec<ShardId>,
-    },
-    /// Devices in quarantine.
-    Quarantined {
-        /// Of which shards.
-        shards: Vec<ShardId>,
-    },
-    /// Let a device out of quarantine.
-    Release {
-        /// Which.
-        client: ClientId,
-    },
-    /// Clients that were heard of lately, and how many milliseconds ago.
-    Touched {
-        /// Them.
-        clients: Vec<(ClientId, u32)>,
-    },
-    /// Compare what a gateway holds with what is recorded.
-    Resync(Box<Resync>),
-    /// Of a gateway: whether it holds a connection. One that it does not hold it never will.
-    Holds {
-        /// Whose.
-        client: ClientId,
-        /// Which.
-        epoch: SessionEpoch,
-    },
-    /// Connects were given up by the gateway that asks, and may be recorded: the owner looks whether the gateway holds
-    /// what is recorded.
-    Review {
-        /// In which shard.
-        shard: ShardId,
-        /// Whose.
-        clients: Vec<ClientId>,
-    },
-    /// Of every node: which of these wills it published. Since 0.2.
-    Wills {
-        /// By client and connection.
-        wills: Vec<(ClientId, SessionEpoch)>,
-    },
-    /// Something was refused to a client, or its connection failed: for its record. Since release 0.2.0.
-    Failed {
-        /// Whose.
-        client: ClientId,
-        /// What, for people.
-        message: String,
-    },
-    /// Devices of some shards that a query wants, in id order. Since release 0.2.0.
-    Find(Box<Find>),
-    /// How many devices of some shards are at each of these sites. Since release 0.2.0.
-    AtSites {
-        /// Of which shards.
-        shards: Vec<ShardId>,
-        /// Names of sites.
-        sites: Vec<String>,
-    },
-    /// Keep entries of the audit log. Since 0.2.
-    Note {
-        /// In which shard.
-        shard: ShardId,
-        /// Them.
-        entries: Vec<audit::Entry>,
-    },
-    /// Entries of the audit log in some shards, the latest first. Since 0.2.
-    Entries(Box<Look>),
-    /// Something about certificates. Since 0.2.
-    Certificates(Box<certificates::Ask>),
-    /// How many devices of some shards a query wants. Since 0.2.
-    Count(Box<Count>),
-    /// How far the devices of some shards are with their configurations. Since 0.2.
-    Configured {
-        /// Of which shards.
-        shards: Vec<ShardId>,
-    },
-    /// Something about heartbeats of devices without a connection. Since 0.2.
-    Heartbeats(Box<heartbeats::Ask>),
-    /// Something about the lists that devices hold. Since 0.2.
-    Lists(Box<list_sync::Ask>),
-    /// Something about executions of rollouts and commands. Since 0.2.
-    Executions(Box<executions::Ask>),
-    /// Something about reports and streams. Since 0.2.
-    Reports(Box<reports::Ask>),
-    /// Where the devices of some shards are. Since 0.2.
-    Draw(Box<map::Draw>),
-    /// Something about alerts. Since 0.2.
-    Alerts(Box<alerts::Ask>),
-    /// Something about events of devices. Since 0.2.
-    Events(Box<events::Ask>),
-    /// Something about a value that expires. Since 0.2.
-    Kv(Box<kv::Ask>),
-    /// Something about the metadata of controllers. Since 0.2.
-    Controllers(Box<controllers::Ask>),
-    /// Something about the links of sites. Since 0.2.
-    Sites(Box<site_sync::Ask>),
-    /// Whether what a gateway holds is what is recorded. Since 0.2.
-    Summary(Box<Summary>),
-    /// A page of a sorted device list. Since 0.3.
-    Sorted(Box<sorted::SortedRequest>),
+use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
+
+pub use self::protocol::{FleetRequest, FleetResponse};
+
+/// A request and its handler. The router retries requests, so a handler must be idempotent or deduplicate by [`Call`].
+pub(crate) trait Rpc: Send + Sized {
+    type Reply;
+
+    fn target(&self) -> Target<'_> {
+        Target::Node
+    }
+
+    /// Whether the caller must get [`Refused::Unknown`] if a failed attempt may have been applied.
+    fn is_write(&self) -> bool {
+        false
+    }
+
+    /// Records in the request that an earlier attempt may have been applied.
+    fn mark_retry(&mut self) {}
+
+    fn handle(
+        self,
+        fleet: &LocalFleet,
+        from: NodeId,
+    ) -> impl Future<Output = Result<Self::Reply, Refused>> + Send;
 }
 
-/// What a gateway says of a connection that is recorded as its own.
+impl<R: Rpc> Rpc for Box<R> {
+    type Reply = R::Reply;
+
+    fn target(&self) -> Target<'_> {
+        R::target(self)
+    }
+
+    fn is_write(&self) -> bool {
+        R::is_write(self)
+    }
+
+    fn mark_retry(&mut self) {
+        R::mark_retry(self);
+    }
+
+    fn handle(
+        self,
+        fleet: &LocalFleet,
+        from: NodeId,
+    ) -> impl Future<Output = Result<Self::Reply, Refused>> + Send {
+        R::handle(*self, fleet, from)
+    }
+}
+
+/// The node that must handle a request.
+pub(crate) enum Target<'a> {
+    /// The owner of the shard that the key hashes to.
+    Key(Cow<'a, str>),
+    /// The owner of the shard.
+    Shard(ShardId),
+    /// The node that the caller selects. The handler checks the ownership of the shards that it uses.
+    Node,
+}
+
+impl<'a> Target<'a> {
+    pub(crate) const fn key(key: &'a str) -> Self {
+        Self::Key(Cow::Borrowed(key))
+    }
+
+    pub(crate) fn shard(self, fleet: &LocalFleet) -> Option<&Arc<Shard>> {
+        match self {
+            Self::Key(key) => Some(fleet.shard_of_key(&key)),
+            Self::Shard(id) => fleet.shards.get(usize::from(id.0)),
+            Self::Node => None,
+        }
+    }
+}
+
+/// The place of a request in the wire enums. Implemented by `requests!`.
+pub(crate) trait WireRequest: Rpc {
+    /// The first release that handles the request.
+    const SINCE: Release;
+
+    fn into_request(self) -> FleetRequest;
+
+    fn reply(response: FleetResponse) -> Result<Self::Reply, Refused>;
+}
+
+/// A value that the wire enum `E` can carry.
+pub trait Variant<E>: Sized {
+    fn into_enum(self) -> E;
+
+    /// Returns `None` for another variant.
+    fn from_enum(value: E) -> Option<Self>;
+}
+
+impl<E> Variant<E> for E {
+    fn into_enum(self) -> E {
+        self
+    }
+
+    fn from_enum(value: E) -> Option<Self> {
+        Some(value)
+    }
+}
+
+/// Extracts a reply from a response enum. Another variant is a bug, and leaves the outcome of the request unknown.
+pub(crate) fn extract<T: Variant<E>, E>(response: E) -> Result<T, Refused> {
+    T::from_enum(response).ok_or_else(|| unexpected_response(std::any::type_name::<T>()))
+}
+
+/// Does not log the response, which may contain personal or biometric data.
+fn unexpected_response(expected: &str) -> Refused {
+    tracing::error!(
+        expected,
+        "internal error: unexpected reply from a shard owner"
+    );
+    Refused::Unknown
+}
+
+/// The name of one command of one gateway: the same however often it is sent.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct RequestId {
+    /// Who asks.
+    pub gateway: NodeId,
+    /// In which life.
+    pub boot: u64,
+    /// Rises with each command of that life.
+    pub number: u64,
+}
+
+/// One sending of a command that changes something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
-    /// It holds it.
-    Held,
-    /// It does not, and never will.
-    Not,
-    /// It is over, and its owner was to be told.
-    Ended(Disconnect),
-}
-
-/// What the other node answers.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
-    /// It is not the owner, but may know who is. Nothing was done.
-    NotOwner {
-        /// Who.
-        hint: Option<Owner>,
-    },
-    /// It refused.
-    Refused(Refused),
-    /// Done, or there was nothing to do.
-    Done,
-    /// The session is open.
-    Opened(Opened),
-    /// These ends are recorded.
-    Recorded(Vec<ClientId>),
-    /// The answer to a shadow request.
-    Shadow(Reply),
-    /// The device as it is now.
-    Edited(Box<DeviceView>),
-    /// The change was not made.
-    NotEdited(EditError),
-    /// One client, if it is known.
-    Client(Option<Box<DeviceView>>),
-    /// Names of shadows.
-    Named(NamedPage),
-    /// Devices.
-    Devices(Page),
-    /// Numbers.
-    Counts(Counts),
-    /// Devices in quarantine.
-    Quarantined(Vec<Quarantined>),
-    /// Whether it was in quarantine.
-    Released(bool),
-    /// What became of a part of a comparison.
-    Resynced(Resynced),
-    /// What the gateway says of a connection.
-    Held(Hold),
-    /// The wills among those asked for that the node published. Since 0.2.
-    Wills(Vec<(ClientId, SessionEpoch)>),
-    /// Devices at each of the sites asked for, in their order. Since release 0.2.0.
-    AtSites(Vec<u64>),
-    /// Entries of the audit log. Since 0.2.
-    Entries(EntryPage),
-    /// What is known of certificates. Since 0.2.
-    Certificates(Box<certificates::Told>),
-    /// Numbers of devices. Since 0.2.
-    Counted(Box<Tally>),
-    /// How far devices are with their configurations. Since 0.2.
-    Configured(ConfigurationProgress),
-    /// What became of a heartbeat, or was said with one. Since 0.2.
-    Heartbeats(Box<heartbeats::Told>),
-    /// What is known of lists that devices hold. Since 0.2.
-    Lists(Box<list_sync::Told>),
-    /// What is known of executions. Since 0.2.
-    Executions(Box<executions::Told>),
-    /// What became of reports, or is known of streams. Since 0.2.
-    Reports(Box<reports::Told>),
-    /// Where devices are. Since 0.2.
-    Map(Box<DeviceMap>),
-    /// What is known of alerts. Since 0.2.
-    Alerts(Box<alerts::Told>),
-    /// What is known of events of devices. Since 0.2.
-    Events(Box<events::Told>),
-    /// The value that a key has now. Since 0.2.
-    Kv(Option<String>),
-    /// What is known of controllers. Since 0.2.
-    Controllers(Box<controllers::Told>),
-    /// What is known of the links of sites. Since 0.2.
-    Sites(Box<site_sync::Told>),
-    /// Whether the owner has what a gateway's summary says. Since 0.2.
-    Agrees(bool),
-    /// A page of a sorted device list. Since 0.3.
-    Sorted(Box<sorted::SortedPage>),
-}
-
-impl Verb {
-    /// Marks a command as one that may have been applied before.
-    pub(crate) fn set_again(&mut self) {
-        match self {
-            Self::Connect(opening) => opening.call.again = true,
-            Self::Shadow { call, .. } | Self::Edit { call, .. } => call.again = true,
-            Self::Lists(ask) => ask.set_again(),
-            Self::Ended { .. }
-            | Self::Lost { .. }
-            | Self::Glance { .. }
-            | Self::Client { .. }
-            | Self::Kv(_)
-            | Self::Named { .. }
-            | Self::Devices { .. }
-            | Self::Counts { .. }
-            | Self::Quarantined { .. }
-            | Self::Release { .. }
-            | Self::Touched { .. }
-            | Self::Resync(_)
-            | Self::Summary(_)
-            | Self::Reports(_)
-            | Self::Holds { .. }
-            | Self::Review { .. }
-            | Self::Wills { .. }
-            | Self::Failed { .. }
-            | Self::Find(_)
-            | Self::AtSites { .. }
-            | Self::Note { .. }
-            | Self::Entries(_)
-            | Self::Certificates(_)
-            | Self::Controllers(_)
-            | Self::Executions(_)
-            | Self::Count(_)
-            | Self::Draw(_)
-            | Self::Sorted(_)
-            | Self::Alerts(_)
-            | Self::Events(_)
-            | Self::Sites(_)
-            | Self::Configured { .. }
-            | Self::Heartbeats(_) => {},
-        }
-    }
-
-    /// Whether the asker has to be told that an outcome is unknown: the others are reads, or change nothing twice.
-    pub(crate) fn is_change(&self) -> bool {
-        use umbel_core::shadow::Verb as Shadow;
-        match self {
-            Self::Connect(_) | Self::Edit { .. } => true,
-            Self::Shadow { request, .. } => request.verb != Shadow::Get,
-            Self::Certificates(ask) => ask.is_change(),
-            Self::Controllers(ask) => matches!(**ask, controllers::Ask::Write(..)),
-            Self::Lists(ask) => ask.is_change(),
-            Self::Events(ask) => ask.is_change(),
-            Self::Executions(ask) => ask.is_change(),
-            Self::Alerts(ask) => matches!(**ask, alerts::Ask::Acknowledge { .. }),
-            Self::Ended { .. }
-            | Self::Lost { .. }
-            | Self::Glance { .. }
-            | Self::Client { .. }
-            | Self::Kv(_)
-            | Self::Named { .. }
-            | Self::Devices { .. }
-            | Self::Counts { .. }
-            | Self::Quarantined { .. }
-            | Self::Release { .. }
-            | Self::Touched { .. }
-            | Self::Resync(_)
-            | Self::Summary(_)
-            | Self::Reports(_)
-            | Self::Holds { .. }
-            | Self::Review { .. }
-            | Self::Wills { .. }
-            | Self::Failed { .. }
-            | Self::Find(_)
-            | Self::AtSites { .. }
-            | Self::Note { .. }
-            | Self::Entries(_)
-            | Self::Count(_)
-            | Self::Draw(_)
-            | Self::Sorted(_)
-            | Self::Configured { .. }
-            | Self::Sites(_)
-            | Self::Heartbeats(_) => false,
-        }
-    }
-
-    /// As a metric label.
-    pub(crate) const fn label(&self) -> &'static str {
-        match self {
-            Self::Connect(_) => "connect",
-            Self::Ended { .. } => "ended",
-            Self::Lost { .. } => "lost",
-            Self::Shadow { .. } => "shadow",
-            Self::Glance { .. } => "glance",
-            Self::Edit { .. } => "edit",
-            Self::Client { .. } => "client",
-            Self::Named { .. } => "named",
-            Self::Kv(_) => "kv",
-            Self::Devices { .. } => "devices",
-            Self::Counts { .. } => "counts",
-            Self::Quarantined { .. } => "quarantined",
-            Self::Release { .. } => "release",
-            Self::Touched { .. } => "touched",
-            Self::Resync(_) => "resync",
-            Self::Summary(_) => "summary",
-            Self::Reports(_) => "reports",
-            Self::Holds { .. } => "holds",
-            Self::Review { .. } => "review",
-            Self::Wills { .. } => "wills",
-            Self::Failed { .. } => "failed",
-            Self::Find(_) => "find",
-            Self::AtSites { .. } => "at_sites",
-            Self::Note { .. } => "note",
-            Self::Entries(_) => "entries",
-            Self::Certificates(_) => "certificates",
-            Self::Controllers(_) => "controllers",
-            Self::Executions(_) => "executions",
-            Self::Count(_) => "count",
-            Self::Draw(_) => "draw",
-            Self::Sorted(_) => "sorted",
-            Self::Configured { .. } => "configured",
-            Self::Heartbeats(_) => "heartbeats",
-            Self::Lists(_) => "lists",
-            Self::Alerts(_) => "alerts",
-            Self::Events(_) => "events",
-            Self::Sites(_) => "sites",
-        }
-    }
+pub struct Call {
+    /// Of the command.
+    pub id: RequestId,
+    /// It was sent before, and may have been applied.
+    pub again: bool,
 }

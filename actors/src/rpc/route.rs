@@ -9,12 +9,13 @@ use umbel_storage::{
     nodes::{Owner, Reach},
 };
 
-use super::{Inner, Timing};
+use super::{FleetRequest, FleetResponse, Rpc as _, server};
 use crate::{
     bookkeeping::congestion::{PATIENCE, Turn},
-    fleet, metrics,
+    metrics,
     model::Refused,
-    remote::{Answer, Verb},
+    ports::BoxFuture,
+    router::{Inner, Timing},
     shard::Shard,
 };
 
@@ -28,7 +29,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a request waits while its shard has no owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(crate) enum Patience {
     Short,
     Long,
 }
@@ -44,7 +45,7 @@ impl Timing {
 
 /// Where a shard is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(crate) enum Way {
     Here,
     There(Owner),
     /// Nobody is known to own it, or who does cannot be reached.
@@ -53,7 +54,7 @@ pub(super) enum Way {
 
 /// What is to be done after a sending.
 enum Next {
-    Return(Answer),
+    Return(FleetResponse),
     Refuse(Refused),
     /// Somebody else may know better; nothing was done.
     Elsewhere(Option<Owner>),
@@ -81,7 +82,7 @@ impl Next {
 }
 
 impl Inner {
-    pub(super) fn way(&self, shard: &Shard) -> Way {
+    pub(crate) fn way(&self, shard: &Shard) -> Way {
         if shard.is_owned() {
             return Way::Here;
         }
@@ -92,7 +93,7 @@ impl Inner {
     }
 
     /// Shards that nobody serves who can be asked.
-    pub(super) fn out_of_reach(&self) -> Vec<ShardId> {
+    pub(crate) fn out_of_reach(&self) -> Vec<ShardId> {
         let shards = self.fleet.shards.iter();
         let lost = shards.filter(|shard| self.way(shard) == Way::Nowhere);
         lost.map(|shard| shard.id).collect()
@@ -104,19 +105,29 @@ impl Inner {
         connected.any(|peer| peer.node == owner.node)
     }
 
-    /// Asks whoever owns the shard. A change carries its request id, so it is applied once however often it is sent.
-    pub(super) async fn route(&self, shard: &Arc<Shard>, verb: Verb) -> Result<Answer, Refused> {
-        self.route_within(shard, verb, Patience::Short).await
+    /// Boxed, so that callers do not compile the retry loop again.
+    #[inline(never)]
+    pub(super) fn route_to_target(
+        &self,
+        request: FleetRequest,
+        patience: Patience,
+    ) -> BoxFuture<'_, Result<FleetResponse, Refused>> {
+        Box::pin(async move {
+            let shard = request.target().shard(&self.fleet);
+            self.route(shard.ok_or(Refused::Unavailable)?, request, patience)
+                .await
+        })
     }
 
-    pub(super) async fn route_within(
+    /// Asks whoever owns the shard. A change carries its request id, so it is applied once however often it is sent.
+    pub(super) async fn route(
         &self,
         shard: &Arc<Shard>,
-        mut verb: Verb,
+        mut request: FleetRequest,
         patience: Patience,
-    ) -> Result<Answer, Refused> {
+    ) -> Result<FleetResponse, Refused> {
         let began = Instant::now();
-        let label = verb.label();
+        let label = request.label();
         let mut deadline = began + self.timing.of(patience);
         let mut is_in_doubt = false;
         let mut hint = None;
@@ -127,7 +138,7 @@ impl Inner {
             let way = hint
                 .take()
                 .map_or_else(|| self.way(shard), |owner| self.hinted(owner));
-            let turn = match self.turn(shard, &verb, way, &mut deadline).await {
+            let turn = match self.turn(shard, &request, way, &mut deadline).await {
                 Ok(turn) => turn,
                 Err(_) if is_in_doubt => break Err(Refused::Unavailable),
                 Err(why) => break Err(why),
@@ -145,7 +156,7 @@ impl Inner {
                 },
                 Way::Here | Way::There(_) => {
                     sendings += 1;
-                    judge(self.send(way, &verb, deadline).await)
+                    judge(self.send(way, &request, deadline).await)
                 },
             };
             match next.after(turn, began) {
@@ -153,16 +164,16 @@ impl Inner {
                     sleep(BUSY_PAUSE).await;
                     deadline = Instant::now() + self.timing.of(patience);
                 },
-                Next::Return(answer) => {
+                Next::Return(response) => {
                     self.orphans.found(shard.id);
-                    break Ok(answer);
+                    break Ok(response);
                 },
                 Next::Refuse(why) => break Err(why),
                 Next::Elsewhere(better) if sendings < 2 && better.is_some() => hint = better,
                 Next::Elsewhere(_) => news.wait(self, (shard, way), deadline).await,
                 Next::Doubt => {
                     is_in_doubt = true;
-                    verb.set_again();
+                    request.mark_retry();
                     news.wait(self, (shard, way), deadline).await;
                 },
             }
@@ -175,29 +186,36 @@ impl Inner {
         }
         let outcome = match outcome {
             // Whatever became of the last sending: an earlier one may have been applied.
-            Err(why) if is_in_doubt && verb.is_change() && !is_final(why) => Err(Refused::Unknown),
+            Err(why) if is_in_doubt && request.is_write() && !is_final(why) => {
+                Err(Refused::Unknown)
+            },
             other => other,
         };
-        metrics::count_forward(label, &outcome, began.elapsed());
+        metrics::count_forward(label, outcome.as_ref().err().copied(), began.elapsed());
         outcome
     }
 
     /// One sending.
-    async fn send(&self, way: Way, verb: &Verb, deadline: Instant) -> Result<Answer, PeerError> {
+    async fn send(
+        &self,
+        way: Way,
+        request: &FleetRequest,
+        deadline: Instant,
+    ) -> Result<FleetResponse, PeerError> {
         if let Way::There(owner) = way {
             let left = deadline.saturating_duration_since(Instant::now());
             let within = left.min(self.timing.deadline);
-            return self.peers.ask(owner.node, verb, within).await;
+            return self.peers.ask(owner.node, request, within).await;
         }
-        let answer = fleet::serve(&self.fleet, self.me, verb.clone());
-        let answer = timeout_at(deadline, answer).await;
-        answer.map_err(|_late| PeerError::Unknown(self.me))
+        let response = server::serve(&self.fleet, self.me, request.clone());
+        let response = timeout_at(deadline, response).await;
+        response.map_err(|_late| PeerError::Unknown(self.me))
     }
 
     /// Waits for a command that was given straight to a device of this node. What is committed late is committed all the
     /// same: only the waiting ends. A disk that hangs is the reason as a rule, and nobody else could be asked, so there is
     /// time for one that is merely slow. The timer costs 0.4 µs, a command a hundred times as much.
-    pub(super) async fn here<T, E: From<Refused>>(
+    pub(crate) async fn here<T, E: From<Refused>>(
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
@@ -214,11 +232,11 @@ impl Inner {
     async fn turn(
         &self,
         shard: &Shard,
-        verb: &Verb,
+        request: &FleetRequest,
         way: Way,
         deadline: &mut Instant,
     ) -> Result<Option<Turn<'_>>, Refused> {
-        if !matches!(verb, Verb::Connect(_)) || way == Way::Nowhere {
+        if !matches!(request, FleetRequest::Connect(_)) || way == Way::Nowhere {
             return Ok(None);
         }
         let began = Instant::now();
@@ -256,15 +274,15 @@ const fn is_final(why: Refused) -> bool {
     )
 }
 
-fn judge(told: Result<Answer, PeerError>) -> Next {
+fn judge(told: Result<FleetResponse, PeerError>) -> Next {
     match told {
-        Ok(Answer::NotOwner { hint }) => Next::Elsewhere(hint),
+        Ok(FleetResponse::NotOwner(hint)) => Next::Elsewhere(hint),
         // One that stops hands over.
-        Ok(Answer::Refused(Refused::NotOwner | Refused::Stopping))
+        Ok(FleetResponse::Refused(Refused::NotOwner | Refused::Stopping))
         | Err(PeerError::NotConnected(_) | PeerError::Refused { .. }) => Next::Elsewhere(None),
-        Ok(Answer::Refused(Refused::Unknown)) | Err(PeerError::Unknown(_)) => Next::Doubt,
-        Ok(Answer::Refused(why)) => Next::Refuse(why),
-        Ok(answer) => Next::Return(answer),
+        Ok(FleetResponse::Refused(Refused::Unknown)) | Err(PeerError::Unknown(_)) => Next::Doubt,
+        Ok(FleetResponse::Refused(why)) => Next::Refuse(why),
+        Ok(response) => Next::Return(response),
         Err(PeerError::Busy(_)) => Next::Refuse(Refused::Overloaded),
     }
 }
@@ -301,20 +319,20 @@ impl News {
 }
 
 /// Since when each shard has had nobody to serve it, as far as this node has noticed.
-pub(super) struct Orphans(Vec<parking_lot::Mutex<Option<Instant>>>);
+pub(crate) struct Orphans(Vec<parking_lot::Mutex<Option<Instant>>>);
 
 impl Orphans {
-    pub(super) fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         Self((0..shards).map(|_| parking_lot::Mutex::default()).collect())
     }
 
-    pub(super) fn found(&self, shard: ShardId) {
+    pub(crate) fn found(&self, shard: ShardId) {
         if let Some(since) = self.0.get(usize::from(shard.0)) {
             *since.lock() = None;
         }
     }
 
-    pub(super) fn missed(&self, shard: ShardId, now: Instant) -> Instant {
+    pub(crate) fn missed(&self, shard: ShardId, now: Instant) -> Instant {
         match self.0.get(usize::from(shard.0)) {
             Some(since) => *since.lock().get_or_insert(now),
             None => now,

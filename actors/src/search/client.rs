@@ -1,25 +1,24 @@
 //! Questions about all devices: every owner is asked for its shards, and a part that is missing is an error. A list
 //! that is silently short would be taken for the truth.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use tokio::{task::JoinSet, time::Instant};
 use umbel_core::{
-    cluster::Release,
-    ids::{DeviceId, NodeId, ShardId},
-    shadow::{self, Request},
+    ids::{ClientId, DeviceId, ShardId},
+    index::{DeviceMap, MapView, Sort, SortKey, Tally},
 };
-use umbel_storage::{PeerError, nodes::Reach};
 
-use super::{FleetRouter, Inner, odd, route::Way};
+use super::{
+    query::PAGE_MAX,
+    rpc::{
+        CountAtSites, CountClients, CountDevices, ListDevices, ListQuarantined, ListSortedDevices,
+        MapDevices, QueryDevices, SortedPage,
+    },
+};
 use crate::{
-    fleet::{self, query::PAGE_MAX},
-    model::{ConfigurationProgress, Counts, Filter, Page, Quarantined, Refused},
-    remote::{Answer, Find, Verb},
+    configurations::rpc::GetConfigurationProgress,
+    model::{ConfigurationProgress, Counted, Counts, Filter, Page, Quarantined, Refused},
+    router::FleetRouter,
+    rpc::pagination::trim_page,
 };
-
-/// Between two looks at shards that nobody serves.
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl FleetRouter {
     /// Shards of which nobody who can be asked is the owner.
@@ -37,31 +36,41 @@ impl FleetRouter {
         let limit = limit.clamp(1, PAGE_MAX);
         let asked = u32::try_from(limit).unwrap_or(u32::MAX);
         // A node of 0.1 takes no query: what it lists is looked through here.
-        let takes_queries = self.0.nodes.oldest_release() >= Release::V0_2;
-        let ask = |shards| match &filter.query {
-            Some(query) if takes_queries => Verb::Find(Box::new(Find {
+        let takes_queries = self.0.supports::<Box<QueryDevices>>();
+        let pages = if let Some(query) = filter.query.as_ref().filter(|_| takes_queries) {
+            let request = |shards| {
+                Box::new(QueryDevices {
+                    shards,
+                    filter: filter.clone(),
+                    query: query.clone(),
+                    after: after.clone(),
+                    limit: asked,
+                })
+            };
+            self.0.scatter(request).await?
+        } else {
+            let request = |shards| ListDevices {
                 shards,
                 filter: filter.clone(),
-                query: query.clone(),
                 after: after.clone(),
                 limit: asked,
-            })),
-            Some(_) | None => Verb::Devices {
-                shards,
-                filter: filter.clone(),
-                after: after.clone(),
-                limit: asked,
-            },
+            };
+            self.0.scatter(request).await?
         };
-        let mut pages = Vec::new();
-        for answer in self.0.scatter(ask).await? {
-            if let Answer::Devices(page) = answer {
-                pages.push(page);
-            } else {
-                return Err(odd(&"devices", &answer));
-            }
-        }
-        let mut page = merge(pages, limit);
+        let cursors: Vec<_> = pages
+            .iter()
+            .filter_map(|page| page.next.clone().map(ClientId::from))
+            .collect();
+        let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
+        let next = trim_page(
+            &mut devices,
+            cursors,
+            limit,
+            |view| view.id.clone(),
+            Ord::cmp,
+        );
+        let next = next.and_then(|id| id.as_device());
+        let mut page = Page { devices, next };
         if let Some(query) = filter.query.as_ref().filter(|_| !takes_queries) {
             page.devices.retain(|device| query.matches(device));
         }
@@ -71,10 +80,7 @@ impl FleetRouter {
     /// Numbers of the whole cluster.
     pub async fn counts(&self) -> Result<Counts, Refused> {
         let mut total = Counts::default();
-        for answer in self.0.scatter(|shards| Verb::Counts { shards }).await? {
-            let Answer::Counts(counts) = answer else {
-                return Err(odd(&"counts", &answer));
-            };
+        for counts in self.0.scatter(|shards| CountClients { shards }).await? {
             total.devices += counts.devices;
             total.apps += counts.apps;
             total.awake += counts.awake;
@@ -86,14 +92,11 @@ impl FleetRouter {
     /// How many devices are at each of these sites, in the whole cluster.
     pub async fn devices_at(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
         let mut total = vec![0; sites.len()];
-        let ask = |shards| Verb::AtSites {
+        let request = |shards| CountAtSites {
             shards,
             sites: sites.clone(),
         };
-        for answer in self.0.scatter(ask).await? {
-            let Answer::AtSites(some) = answer else {
-                return Err(odd(&"sites", &answer));
-            };
+        for some in self.0.scatter(request).await? {
             for (total, more) in total.iter_mut().zip(some) {
                 *total += more;
             }
@@ -104,14 +107,15 @@ impl FleetRouter {
     /// How far the devices of the whole cluster are with their configurations.
     pub async fn configured(&self) -> Result<ConfigurationProgress, Refused> {
         let mut total = ConfigurationProgress::default();
-        if self.0.nodes.oldest_release() < Release::V0_2 {
+        if !self.0.supports::<GetConfigurationProgress>() {
             // There are none yet.
             return Ok(total);
         }
-        for answer in self.0.scatter(|shards| Verb::Configured { shards }).await? {
-            let Answer::Configured(some) = answer else {
-                return Err(odd(&"configurations", &answer));
-            };
+        for some in self
+            .0
+            .scatter(|shards| GetConfigurationProgress { shards })
+            .await?
+        {
             total += some;
         }
         Ok(total)
@@ -119,148 +123,109 @@ impl FleetRouter {
 
     /// The devices in quarantine, of the whole cluster, in id order.
     pub async fn quarantined(&self) -> Result<Vec<Quarantined>, Refused> {
-        let mut all = Vec::new();
-        let ask = |shards| Verb::Quarantined { shards };
-        for answer in self.0.scatter(ask).await? {
-            if let Answer::Quarantined(some) = answer {
-                all.extend(some);
-            } else {
-                return Err(odd(&"quarantined", &answer));
-            }
-        }
+        let mut all = self
+            .0
+            .scatter(|shards| ListQuarantined { shards })
+            .await?
+            .concat();
         all.sort_by(|one, other| one.device.cmp(&other.device));
         Ok(all)
     }
-}
 
-/// Pages of several owners as one. What lies beyond the end of the shortest look is on the next page.
-fn merge(pages: Vec<Page>, limit: usize) -> Page {
-    let looked = pages.iter().filter_map(|page| page.next.clone()).min();
-    let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
-    if let Some(looked) = &looked {
-        devices.retain(|view| view.id.as_str() <= looked.as_str());
-    }
-    devices.sort_by(|one, other| one.id.cmp(&other.id));
-    let mut next = looked;
-    if devices.len() > limit {
-        devices.truncate(limit);
-        next = devices.last().and_then(|view| view.id.as_device());
-    }
-    Page { devices, next }
-}
-
-impl Inner {
-    /// Asks the owner of every shard; the answers together are of each shard once.
-    pub(super) async fn scatter(
-        self: &Arc<Self>,
-        ask: impl Fn(Vec<ShardId>) -> Verb,
-    ) -> Result<Vec<Answer>, Refused> {
-        match self.gather(ask).await? {
-            (answers, missing) if missing.is_empty() => Ok(answers),
-            _ => Err(Refused::Unavailable),
-        }
-    }
-
-    /// Asks the owner of every shard, and says which shards nobody answered for in time.
-    pub(super) async fn gather(
-        self: &Arc<Self>,
-        ask: impl Fn(Vec<ShardId>) -> Verb,
-    ) -> Result<(Vec<Answer>, Vec<ShardId>), Refused> {
-        let all = self.fleet.shards.iter().map(|shard| shard.id).collect();
-        self.gather_from(all, ask).await
-    }
-
-    /// The same of some shards.
-    pub(super) async fn gather_from(
-        self: &Arc<Self>,
-        mut left: Vec<ShardId>,
-        ask: impl Fn(Vec<ShardId>) -> Verb,
-    ) -> Result<(Vec<Answer>, Vec<ShardId>), Refused> {
-        let deadline = Instant::now() + self.timing.deadline;
-        let mut answers = Vec::new();
-        while !left.is_empty() {
-            let mut asked: JoinSet<(Vec<ShardId>, Result<Answer, PeerError>)> = JoinSet::new();
-            let mut nowhere = Vec::new();
-            for (node, shards) in self.by_owner(&left, &mut nowhere) {
-                let verb = ask(shards.clone());
-                let within = deadline.saturating_duration_since(Instant::now());
-                if node == self.me {
-                    let inner = Arc::clone(self);
-                    asked.spawn(async move {
-                        let answer = fleet::serve(&inner.fleet, inner.me, verb).await;
-                        (shards, Ok(answer))
-                    });
-                } else {
-                    let told = self.peers.ask(node, &verb, within);
-                    asked.spawn(async move { (shards, told.await) });
-                }
-            }
-            left = nowhere;
-            while let Some(told) = asked.join_next().await {
-                match told {
-                    Ok((shards, Ok(Answer::NotOwner { .. }) | Err(_))) => left.extend(shards),
-                    Ok((_, Ok(Answer::Refused(why)))) => return Err(why),
-                    Ok((shards, Ok(answer))) => {
-                        // Or the next change of its owner would not be waited for.
-                        for shard in shards {
-                            self.orphans.found(shard);
-                        }
-                        answers.push(answer);
-                    },
-                    Err(_panicked) => return Err(Refused::Unavailable),
-                }
-            }
-            if left.is_empty() {
-                break;
-            }
-            let now = Instant::now();
-            let is_hopeless = left.iter().any(|shard| {
-                let since = self.orphans.missed(*shard, now);
-                now.duration_since(since) >= self.timing.nobody_within
-            });
-            if now >= deadline || is_hopeless {
-                break;
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok((answers, left))
-    }
-
-    fn by_owner(
+    /// Where the devices are that a filter takes, and the shards that nobody could read.
+    pub async fn map(
         &self,
-        shards: &[ShardId],
-        nowhere: &mut Vec<ShardId>,
-    ) -> BTreeMap<NodeId, Vec<ShardId>> {
-        let mut owners: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
-        for id in shards {
-            let way = self.fleet.numbered(*id).map(|shard| self.way(&shard));
-            match way {
-                Some(Way::Here) => owners.entry(self.me).or_default().push(*id),
-                Some(Way::There(owner)) => owners.entry(owner.node).or_default().push(*id),
-                Some(Way::Nowhere) | None => nowhere.push(*id),
-            }
-        }
-        owners
-    }
-
-    /// Reads a shadow at whichever other node keeps a copy.
-    pub(super) async fn glance_elsewhere(
-        &self,
-        device: &DeviceId,
-        request: Request,
-    ) -> Result<shadow::Reply, Refused> {
-        let deadline = Instant::now() + self.timing.deadline;
-        let verb = Verb::Glance {
-            device: device.clone(),
-            request,
+        filter: Filter,
+        view: MapView,
+    ) -> Result<(DeviceMap, Vec<ShardId>), Refused> {
+        let request = |shards| {
+            Box::new(MapDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                view: view.clone(),
+            })
         };
-        let peers = self.nodes.peers();
-        for peer in peers.iter().filter(|peer| peer.reach == Reach::Connected) {
-            let within = deadline.saturating_duration_since(Instant::now());
-            if let Ok(Answer::Shadow(reply)) = self.peers.ask(peer.node, &verb, within).await {
-                return Ok(reply);
+        let (responses, missing) = self.0.gather(request).await?;
+        let mut map = DeviceMap::default();
+        for part in responses {
+            map += *part;
+        }
+        Ok((map, missing))
+    }
+
+    /// A page of devices in the order `sort`. Returns `None` while a node runs a release that cannot sort.
+    pub async fn sorted_devices(
+        &self,
+        filter: Filter,
+        sort: Sort,
+        after: Option<SortKey>,
+        limit: usize,
+    ) -> Result<Option<SortedPage>, Refused> {
+        if !self.0.supports::<Box<ListSortedDevices>>() {
+            return Ok(None);
+        }
+        let limit = limit.clamp(1, PAGE_MAX);
+        let request = |shards| {
+            Box::new(ListSortedDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                sort,
+                after: after.clone(),
+                limit: u32::try_from(limit).unwrap_or(u32::MAX),
+            })
+        };
+        let pages = self.0.scatter(request).await?;
+        let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
+        let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
+        let order = |one: &SortKey, other: &SortKey| sort.compare(one, other);
+        let next = trim_page(&mut devices, cursors, limit, |(key, _)| key.clone(), order);
+        Ok(Some(SortedPage { devices, next }))
+    }
+
+    /// How many devices a filter takes, and how many of them have each value of a field if one is named; and the shards that
+    /// nobody could read. A name that [`Tally::field`] refuses is refused.
+    pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+        if !self.0.supports::<Box<CountDevices>>() {
+            return self.tally_by_pages(filter, by).await;
+        }
+        let request = |shards| {
+            Box::new(CountDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                by: by.clone(),
+            })
+        };
+        let (responses, missing) = self.0.gather(request).await?;
+        let mut tally = Tally::default();
+        for part in responses {
+            tally += *part;
+        }
+        Ok(Counted { tally, missing })
+    }
+
+    /// A node of 0.1 lists devices and does not count them.
+    async fn tally_by_pages(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+        let by = by.map(|name| Tally::field(&name)).transpose();
+        let by = by.map_err(|_unknown| Refused::Unavailable)?;
+        let mut tally = Tally::default();
+        let mut after = None;
+        loop {
+            let page = self.devices(filter.clone(), after, PAGE_MAX).await?;
+            for device in &page.devices {
+                tally.add(device, by.as_ref());
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
             }
         }
-        Err(Refused::Unavailable)
+        tally.shorten(Tally::VALUES_MAX);
+        Ok(Counted {
+            tally,
+            ..Counted::default()
+        })
     }
 }

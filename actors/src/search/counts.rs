@@ -4,31 +4,15 @@ use std::sync::Arc;
 
 use umbel_core::{ids::ShardId, index::Tally, query::Field};
 
-use super::{LocalFleet, query};
+use super::query;
 use crate::{
+    fleet::LocalFleet,
     model::{Filter, Refused},
-    remote::{Answer, Count},
     shard::Shard,
 };
 
-/// Counts the devices of some shards that another node asks for.
-pub(super) async fn serve(fleet: &LocalFleet, count: Count) -> Answer {
-    let filter = Filter {
-        query: count.query,
-        ..count.filter
-    };
-    match fleet.tally_of(&count.shards, filter, count.by).await {
-        Ok(tally) => Answer::Counted(Box::new(tally)),
-        Err(why) => Answer::from_refusal(why),
-    }
-}
-
 /// How many devices are at each of these sites.
-pub(super) fn at_sites(fleet: &LocalFleet, shards: &[ShardId], sites: &[String]) -> Answer {
-    let shards = match fleet.owned(shards) {
-        Ok(shards) => shards,
-        Err(why) => return Answer::from_refusal(why),
-    };
+pub(super) fn at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
     let mut total = vec![0; sites.len()];
     for shard in shards {
         let index = shard.index.read();
@@ -36,12 +20,12 @@ pub(super) fn at_sites(fleet: &LocalFleet, shards: &[ShardId], sites: &[String])
             *total += index.at_site(site) as u64;
         }
     }
-    Answer::AtSites(total)
+    total
 }
 
 impl LocalFleet {
     /// Counts devices of some shards of this node, by the values of a field if one is named.
-    async fn tally_of(
+    pub(super) async fn tally_of(
         &self,
         shards: &[ShardId],
         filter: Filter,

@@ -7,36 +7,23 @@ use umbel_core::{
     index::{DeviceMap, MapView},
 };
 
-use super::{LocalFleet, query};
+use super::query;
 use crate::{
     model::{Filter, Refused},
-    remote::{Answer, map::Draw},
     shard::Shard,
 };
 
 /// Draws the devices of some shards of this node.
-pub(super) async fn serve(fleet: &LocalFleet, draw: Draw) -> Answer {
-    let shards = match fleet.owned(&draw.shards) {
-        Ok(shards) => shards,
-        Err(why) => return Answer::from_refusal(why),
-    };
-    let filter = Filter {
-        query: draw.query,
-        ..draw.filter
-    };
-    let view = draw.view;
-    let read = move || {
-        let mut map = DeviceMap::default();
-        for shard in &shards {
-            add_shard(&mut map, shard, &filter, &view)?;
-        }
-        Ok(map)
-    };
-    let drawn = tokio::task::spawn_blocking(read).await;
-    match drawn.unwrap_or(Err(Refused::Stopping)) {
-        Ok(map) => Answer::Map(Box::new(map)),
-        Err(why) => Answer::from_refusal(why),
+pub(super) fn draw(
+    shards: &[Arc<Shard>],
+    filter: &Filter,
+    view: &MapView,
+) -> Result<DeviceMap, Refused> {
+    let mut map = DeviceMap::default();
+    for shard in shards {
+        add_shard(&mut map, shard, filter, view)?;
     }
+    Ok(map)
 }
 
 fn add_shard(

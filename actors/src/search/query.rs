@@ -22,11 +22,11 @@ use crate::{
 /// Most devices in a page.
 pub const PAGE_MAX: usize = 1_000;
 /// Most records looked at for one page. Where many are in doubt it may be short and still have a next one.
-pub(super) const LOOKS_MAX: usize = 5_000;
+pub(crate) const LOOKS_MAX: usize = 5_000;
 
 impl Filter {
     /// The devices of a shard that it may take, from what is known of all. Their records decide where that is not enough.
-    pub(super) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> Found<'a> {
+    pub(crate) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> Found<'a> {
         let mut found = match &self.query {
             Some(query) => index.find_with(query, &|device, metric| shard.metric(device, metric)),
             None => index.all(),
@@ -56,7 +56,7 @@ impl Filter {
         found
     }
 
-    pub(super) fn takes(&self, shard: &Shard, view: &DeviceView) -> bool {
+    pub(crate) fn takes(&self, shard: &Shard, view: &DeviceView) -> bool {
         let said = &view.record.attributes;
         let fits = |wanted: &Option<String>, is: &Option<String>| wanted.is_none() || wanted == is;
         view.record.kind == Kind::Device
@@ -175,10 +175,10 @@ pub(crate) fn look(shard: &Shard, device: DeviceId) -> Result<Option<DeviceView>
 
 /// What a page weighs at most when it goes to another node. A device with all its attributes full weighs 65 KB, so a
 /// thousand of them are more than a message may hold.
-pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Cuts a page that would be too large for a message. What is cut off is on the next.
-pub(crate) fn shorten(page: &mut Page) {
+pub(super) fn shorten(page: &mut Page) {
     let mut bytes = 0;
     let mut fits = |view: &DeviceView| {
         bytes += weight(view);
@@ -191,7 +191,7 @@ pub(crate) fn shorten(page: &mut Page) {
     }
 }
 
-pub(super) fn weight(view: &DeviceView) -> usize {
+pub(crate) fn weight(view: &DeviceView) -> usize {
     let said = &view.record.attributes;
     let pairs = said.tags.iter().chain(&said.free);
     let groups = said.groups.iter().map(|group| group.as_str().len());

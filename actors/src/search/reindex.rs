@@ -15,6 +15,7 @@ use crate::{
     model::Refused,
     records,
     shard::Shard,
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 
 /// Shadows read between two pauses, and the pause: up to 3,000 a second.
@@ -24,17 +25,28 @@ const PAUSE: Duration = Duration::from_millis(20);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl LocalFleet {
-    /// Looks through each shard that comes to this node, as long as somebody waits for it.
-    pub async fn reindex(&self) {
-        let mut done = vec![None; self.shards.len()];
-        while !self.common.config.rules.shadow_fields.is_empty() {
-            for (shard, done) in self.shards.iter().zip(&mut done) {
-                if shard.term().is_ok_and(|term| Some(term) != *done) {
-                    *done = self.reindex_shard(shard).await.ok();
+    /// Starts the task that reindexes each shard once per term.
+    pub fn spawn_reindex(&self) -> TaskHandle {
+        let state = (self.clone(), vec![None; self.shards.len()]);
+        Task::new("shadow_reindex")
+            .every(LOOK_EVERY)
+            .spawn(state, |(fleet, done)| Box::pin(fleet.reindex(done)))
+    }
+
+    async fn reindex(&self, done: &mut [Option<Term>]) -> TaskResult {
+        if self.common.config.rules.shadow_fields.is_empty() {
+            return Ok(Next::Stop);
+        }
+        let mut result = Ok(Next::Scheduled);
+        for (shard, done) in self.shards.iter().zip(done) {
+            if shard.term().is_ok_and(|term| Some(term) != *done) {
+                match self.reindex_shard(shard).await {
+                    Ok(term) => *done = Some(term),
+                    Err(why) => result = Err(why.into()),
                 }
             }
-            sleep(LOOK_EVERY).await;
         }
+        result
     }
 
     async fn reindex_shard(&self, shard: &Arc<Shard>) -> Result<Term, Refused> {
@@ -71,7 +83,7 @@ impl LocalFleet {
 }
 
 /// The shadow of this key, if the record of its device does not agree with it.
-pub(super) fn outdated(shard: &Shard, key: &[u8]) -> Result<Option<(ClientId, Expired)>, Refused> {
+pub(crate) fn outdated(shard: &Shard, key: &[u8]) -> Result<Option<(ClientId, Expired)>, Refused> {
     let rules = &shard.common.config.rules;
     if let Some((client, kind)) = records::shadow_of(key)
         && rules.shadow_fields.reads(&kind)

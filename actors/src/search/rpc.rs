@@ -1,17 +1,86 @@
-//! Messages for sorted device lists. Since 0.3.
+//! Requests that read the devices of several shards.
+
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::ShardId,
-    index::{Sort, SortKey},
+    ids::{DeviceId, NodeId, ShardId},
+    index::{DeviceMap, MapView, Sort, SortKey, Tally},
     query::Query,
 };
 
-use crate::model::{DeviceView, Filter};
+use super::{counts, map, query, sorted};
+use crate::{
+    fleet::LocalFleet,
+    model::{Counts, DeviceView, Filter, Page, Quarantined, Refused},
+    rpc::Rpc,
+    shard::Shard,
+};
+
+/// One page of a sorted list.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SortedPage {
+    /// The devices, each with the key that it had when it was selected. Its record can be newer.
+    pub devices: Vec<(SortKey, DeviceView)>,
+    /// The key up to which the page is complete, if more devices may follow.
+    pub next: Option<SortKey>,
+}
+
+/// Devices of some shards, in id order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListDevices {
+    /// Of which.
+    pub shards: Vec<ShardId>,
+    /// Which.
+    pub filter: Filter,
+    /// After this one.
+    pub after: Option<DeviceId>,
+    /// At most so many.
+    pub limit: u32,
+}
+
+impl Rpc for ListDevices {
+    type Reply = Page;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet
+            .devices_of(&self.shards, self.filter, self.after, self.limit as usize)
+            .await
+    }
+}
+
+/// A question for a page of devices that a query wants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryDevices {
+    /// Of which shards.
+    pub shards: Vec<ShardId>,
+    /// Which. Its query travels by itself.
+    pub filter: Filter,
+    /// Which of these.
+    pub query: Query,
+    /// After this one.
+    pub after: Option<DeviceId>,
+    /// At most so many.
+    pub limit: u32,
+}
+
+impl Rpc for QueryDevices {
+    type Reply = Page;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let filter = Filter {
+            query: Some(self.query),
+            ..self.filter
+        };
+        fleet
+            .devices_of(&self.shards, filter, self.after, self.limit as usize)
+            .await
+    }
+}
 
 /// A request for one page of a sorted list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SortedRequest {
+pub struct ListSortedDevices {
     /// Shards that the receiver owns.
     pub shards: Vec<ShardId>,
     /// Selects the devices.
@@ -26,11 +95,112 @@ pub struct SortedRequest {
     pub limit: u32,
 }
 
-/// One page of a sorted list.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct SortedPage {
-    /// The devices, each with the key that it had when it was selected. Its record can be newer.
-    pub devices: Vec<(SortKey, DeviceView)>,
-    /// The key up to which the page is complete, if more devices may follow.
-    pub next: Option<SortKey>,
+impl Rpc for ListSortedDevices {
+    type Reply = Box<SortedPage>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        sorted::page(fleet, self).await.map(Box::new)
+    }
+}
+
+/// Numbers of some shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountClients {
+    /// Of which.
+    pub shards: Vec<ShardId>,
+}
+
+impl Rpc for CountClients {
+    type Reply = Counts;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.counts_of(&self.shards)
+    }
+}
+
+/// A question for numbers of devices.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountDevices {
+    /// Of which shards.
+    pub shards: Vec<ShardId>,
+    /// Which. Its query travels by itself.
+    pub filter: Filter,
+    /// Which of these.
+    pub query: Option<Query>,
+    /// The name of the field by whose values they are counted, too.
+    pub by: Option<String>,
+}
+
+impl Rpc for CountDevices {
+    type Reply = Box<Tally>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let filter = Filter {
+            query: self.query,
+            ..self.filter
+        };
+        fleet
+            .tally_of(&self.shards, filter, self.by)
+            .await
+            .map(Box::new)
+    }
+}
+
+/// How many devices of some shards are at each of these sites.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountAtSites {
+    /// Of which shards.
+    pub shards: Vec<ShardId>,
+    /// Names of sites.
+    pub sites: Vec<String>,
+}
+
+impl Rpc for CountAtSites {
+    type Reply = Vec<u64>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(counts::at_sites(&fleet.owned(&self.shards)?, &self.sites))
+    }
+}
+
+/// Devices in quarantine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListQuarantined {
+    /// Of which shards.
+    pub shards: Vec<ShardId>,
+}
+
+impl Rpc for ListQuarantined {
+    type Reply = Vec<Quarantined>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(query::quarantined(&fleet.owned(&self.shards)?))
+    }
+}
+
+/// A question for the devices in a part of the earth.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapDevices {
+    /// Of which shards.
+    pub shards: Vec<ShardId>,
+    /// Which. Its query travels by itself.
+    pub filter: Filter,
+    /// Which of these.
+    pub query: Option<Query>,
+    /// Where, and how closely.
+    pub view: MapView,
+}
+
+impl Rpc for MapDevices {
+    type Reply = Box<DeviceMap>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let filter = Filter {
+            query: self.query,
+            ..self.filter
+        };
+        let read =
+            move |shards: &[Arc<Shard>]| map::draw(shards, &filter, &self.view).map(Box::new);
+        fleet.read_all(&self.shards, read).await
+    }
 }

@@ -8,41 +8,29 @@ use umbel_core::{
 };
 
 use super::{
-    LocalFleet,
     query::{self, LOOKS_MAX, PAGE_BYTES_MAX, PAGE_MAX},
+    rpc::{ListSortedDevices, SortedPage},
 };
-use crate::{
-    model::Refused,
-    remote::sorted::{SortedPage, SortedRequest},
-    shard::Shard,
-};
+use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
 /// How far the wall clock may drift from the monotonic clock before [`tick_origin`] follows it.
 const DRIFT_MILLIS_MAX: u64 = 250;
 
-pub(super) async fn serve(
+pub(crate) async fn page(
     fleet: &LocalFleet,
-    mut request: Box<SortedRequest>,
-) -> Result<Box<SortedPage>, Refused> {
+    mut request: ListSortedDevices,
+) -> Result<SortedPage, Refused> {
     if fleet.common.is_stopping() {
         return Err(Refused::Stopping);
     }
-    let shards = fleet.owned(&request.shards)?;
+    let shards = std::mem::take(&mut request.shards);
     request.filter.query = request.query.take();
-    let read = move || {
-        let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
-        let page = read_page(&shards, &request)?;
-        for (shard, term) in shards.iter().zip(terms) {
-            shard.still(term?)?;
-        }
-        Ok(Box::new(page))
-    };
-    tokio::task::spawn_blocking(read)
+    fleet
+        .read_all(&shards, move |shards| read_page(shards, &request))
         .await
-        .unwrap_or(Err(Refused::Stopping))
 }
 
-fn read_page(shards: &[Arc<Shard>], request: &SortedRequest) -> Result<SortedPage, Refused> {
+fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<SortedPage, Refused> {
     let limit = (request.limit as usize).clamp(1, PAGE_MAX);
     let candidates = candidates(shards, request);
     let mut page = SortedPage {
@@ -70,7 +58,10 @@ fn read_page(shards: &[Arc<Shard>], request: &SortedRequest) -> Result<SortedPag
 }
 
 /// The first [`LOOKS_MAX`] devices after the cursor that may match, in order.
-fn candidates<'a>(shards: &'a [Arc<Shard>], request: &SortedRequest) -> Vec<(SortKey, &'a Shard)> {
+fn candidates<'a>(
+    shards: &'a [Arc<Shard>],
+    request: &ListSortedDevices,
+) -> Vec<(SortKey, &'a Shard)> {
     let (filter, sort, after) = (&request.filter, request.sort, request.after.as_ref());
     let order = |one: &(SortKey, &Shard), other: &(SortKey, &Shard)| sort.compare(&one.0, &other.0);
     let mut first = Vec::new();

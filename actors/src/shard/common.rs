@@ -27,19 +27,19 @@ use super::{Shard, gateways::Gateways, slot::Slot};
 use crate::{
     bookkeeping::{
         admission::{Place, Places},
-        census::Census,
-        configurations::Configurations,
         congestion::{CongestionWindow, Sizes},
-        departures::Departures,
         incarnations::Lives,
-        streams::Streams,
-        take_overs::TakeOvers,
+        lost_gateways::Departures,
+        presence_counts::Census,
+        takeover_limit::TakeOvers,
         wills::Wills,
     },
     config::Config,
+    configurations::state::Configurations,
     feed::Feed,
     metrics::Meters,
     ports::{Clock, Outbox},
+    streams::registry::Streams,
 };
 
 /// How many idle actors are looked at to make room for one that is needed. A bound on the work of one command.

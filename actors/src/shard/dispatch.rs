@@ -15,12 +15,12 @@ use super::{
 use crate::{
     bookkeeping::{
         admission::Place,
-        alarms::{Alarm, RETRY},
+        timers::{Alarm, RETRY},
     },
-    device::{Answer, Command, Device, Work, turn},
+    device::{Answer, Command, Device, Work, one_shot},
     metrics::CommandKind,
     model::Refused,
-    remote::Call,
+    rpc::Call,
 };
 
 /// A command's places and its count in the gate, given back when it was worked on or lost.
@@ -154,7 +154,7 @@ impl Shard {
                     Ok(())
                 },
                 Some(Worker::Turn(_)) | None => {
-                    drop(tokio::spawn(turn::run(
+                    drop(tokio::spawn(one_shot::run(
                         Arc::clone(self),
                         Arc::clone(&slot),
                         command,

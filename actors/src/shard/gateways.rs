@@ -6,8 +6,8 @@ use umbel_core::ids::{ClientId, SessionEpoch};
 
 use crate::{
     bookkeeping::{incarnations::Life, wills::WillId},
+    gateway::rpc::Hold,
     ports::BoxFuture,
-    remote::Hold,
 };
 
 /// What gateways say of their connections, and nodes of the wills they published. The router of this node asks them.

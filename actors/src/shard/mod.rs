@@ -8,6 +8,7 @@ pub(crate) mod gateways;
 pub(crate) mod slot;
 pub(crate) mod supervisor;
 mod table;
+pub(crate) mod writer;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -31,29 +32,30 @@ use self::{
     common::Common,
     slot::{Mode, Slot},
     table::SlotTable,
+    writer::ShardWriter,
 };
 use crate::{
+    alerts::owner::AlertCache,
     bookkeeping::{
         admission::Places,
-        alarms::{Alarm, Alarms},
-        alerts::HeldAlerts,
-        configurations::{Standing, Tally},
         deduplication::Applied,
-        departures::Served,
-        event_gate::EventGate,
+        gateway_counts::Headcount,
         gateway_sweep::Rolls,
-        headcount::Headcount,
-        lapse::Lapse,
-        last_words::AllLastWords,
-        latest::LatestTable,
-        manifests::Manifests,
+        lease_gaps::Lapse,
+        lost_gateways::Served,
+        pending_commits::Unsettled,
         quarantine::Troubles,
-        unsettled::Unsettled,
+        timers::{Alarm, Alarms},
     },
-    executions::inbox::Inbox,
+    configurations::state::{Standing, Tally},
+    events,
+    heartbeats::payloads::AllLastWords,
+    lists::cache::Manifests,
     model::Refused,
     records::Rows,
-    site_sync::marks::Marks,
+    rollouts::inbox::Inbox,
+    sites::state::Marks,
+    streams::latest::LatestTable,
 };
 
 pub(crate) struct Shard {
@@ -88,20 +90,14 @@ pub(crate) struct Shard {
     pub(crate) last_words: AllLastWords,
     /// What they measured last.
     pub(crate) latest: RwLock<LatestTable>,
-    /// What is known of certificates changes one at a time: no actor holds it.
-    pub(crate) certificates: tokio::sync::Mutex<()>,
-    /// Likewise values that expire.
-    pub(crate) kv: tokio::sync::Mutex<()>,
-    /// Likewise the records of controllers.
-    pub(crate) controllers: tokio::sync::Mutex<()>,
-    /// Likewise the lists of its sites.
-    pub(crate) lists: tokio::sync::Mutex<Manifests>,
+    pub(crate) alerts: ShardWriter<AlertCache>,
+    pub(crate) certificates: ShardWriter,
+    pub(crate) controllers: ShardWriter,
+    pub(crate) events: ShardWriter,
+    pub(crate) kv: ShardWriter,
+    pub(crate) lists: ShardWriter<Manifests>,
     /// The linked sites whose changes it queues.
     pub(crate) sites: Marks,
-    /// Likewise alerts, which only the first shard has.
-    pub(crate) alerts: tokio::sync::Mutex<HeldAlerts>,
-    /// Likewise the events of its devices.
-    pub(crate) events: EventGate,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term whose state the table shows, plus one; zero before the first recovery.
     recovered: AtomicU64,
@@ -137,13 +133,13 @@ impl Shard {
             configured: Tally::default(),
             last_words: AllLastWords::default(),
             latest: RwLock::default(),
-            certificates: tokio::sync::Mutex::default(),
-            kv: tokio::sync::Mutex::default(),
-            controllers: tokio::sync::Mutex::default(),
-            lists: tokio::sync::Mutex::default(),
+            certificates: ShardWriter::default(),
+            kv: ShardWriter::default(),
+            controllers: ShardWriter::default(),
+            lists: ShardWriter::default(),
             sites: Marks::default(),
-            alerts: tokio::sync::Mutex::default(),
-            events: EventGate::default(),
+            alerts: ShardWriter::default(),
+            events: ShardWriter::with_queue_limit(events::WRITE_QUEUE_MAX),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
             retry_at: AtomicU64::new(0),
@@ -372,9 +368,7 @@ impl Shard {
         *self.latest.write() = LatestTable::default();
         self.rolls.clear();
         self.applied.clear();
-        if let Ok(mut lists) = self.lists.try_lock() {
-            lists.clear();
-        }
+        self.lists.clear_cache();
         *self.index.write() = Index::default();
         *self.alarms.lock() = Alarms::new(self.common.clock.tick());
         *self.troubles.lock() = Troubles::default();

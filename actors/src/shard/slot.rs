@@ -24,11 +24,12 @@ use umbel_core::{
 
 use crate::{
     bookkeeping::{
-        admission::Place, census::Standing, configurations, headcount::Head, incarnations::NO_LIFE,
+        admission::Place, gateway_counts::Head, incarnations::NO_LIFE, presence_counts::Standing,
     },
+    configurations::state,
     device::Command,
+    gateway::digest::Digest,
     model::Refused,
-    remote::Digest,
 };
 
 /// What stands behind a gate.
@@ -132,7 +133,7 @@ pub(crate) struct Slot {
     presence: AtomicU8,
     flags: AtomicU8,
     /// How far it is with its configuration.
-    configured: configurations::Place,
+    configured: state::Place,
 }
 
 /// There is a stored record of this client.
@@ -159,7 +160,7 @@ impl Slot {
             silence_max: AtomicU16::new(0),
             presence: AtomicU8::new(0),
             flags: AtomicU8::new(0),
-            configured: configurations::Place::default(),
+            configured: state::Place::default(),
         })
     }
 
@@ -248,7 +249,7 @@ impl Slot {
     }
 
     /// Where it is noted how far it is with its configuration.
-    pub(crate) fn configured(&self) -> &configurations::Place {
+    pub(crate) fn configured(&self) -> &state::Place {
         &self.configured
     }
 

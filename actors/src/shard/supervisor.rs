@@ -13,7 +13,7 @@ use super::{
     slot::{Mode, Slot},
 };
 use crate::{
-    bookkeeping::{alarms::Alarm, restart_policy::Directive},
+    bookkeeping::{restart_policy::Directive, timers::Alarm},
     feed::FleetEventKind,
 };
 

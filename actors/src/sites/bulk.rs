@@ -12,16 +12,11 @@ use umbel_core::{
 use umbel_storage::table::{Table, Write};
 
 use super::{
-    marks::Mark,
     rows::{self, Changes, MARK, Unsent},
+    rpc::{Job, Party, Task, Ticket, Verdict},
+    state::Mark,
 };
-use crate::{
-    device::sync,
-    fleet::list_sync,
-    model::Refused,
-    remote::site_sync::{Job, Party, Task, Ticket, Verdict},
-    shard::Shard,
-};
+use crate::{device::sync, lists, model::Refused, shard::Shard};
 
 /// How long a question waits for a walk. It goes on after that, and whoever wants its end asks again.
 const WAIT: Duration = Duration::from_secs(1);
@@ -181,7 +176,7 @@ fn everything(
 ) -> Result<Vec<Write>, Refused> {
     let (stored, now) = (shard.rows(), shard.common.clock.shared());
     let mut changes = Changes::new(stored, party, now);
-    let entries = list_sync::sync::entries(stored, &party.site)?;
+    let entries = lists::replication::entries(stored, &party.site)?;
     let mut items = devices.into_iter().map(Item::Device).chain(entries);
     items.try_for_each(|item| changes.review(item))?;
     changes.resend(None)?;

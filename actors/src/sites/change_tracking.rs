@@ -9,8 +9,11 @@ use umbel_core::{
 };
 use umbel_storage::table::{Table, Write};
 
-use super::rows::{self, Changes};
-use crate::{model::Refused, remote::site_sync::Party, shard::Shard};
+use super::{
+    rows::{self, Changes},
+    rpc::Party,
+};
+use crate::{model::Refused, shard::Shard};
 
 /// A decision that is about to be committed.
 pub(crate) struct Step<'a> {

@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 
 use umbel_core::{
     certificate::{Certificate, Status},
-    cluster::Release,
     ids::DeviceId,
     list_sync::ListId,
     site_sync::{Backlog, Conflict, Content, End, Item, Link, Replica, content},
 };
 
-use super::FleetRouter;
-use crate::{
-    fleet::site_sync::{HOME, subject},
-    model::Refused,
-    remote::{
-        Answer, Verb,
-        site_sync::{
-            Ask, Collected, ConflictPage, Incoming, Job, Party, Task, Ticket, Told, Verdict,
-        },
+use super::{
+    owner::HOME,
+    rpc::{
+        Collected, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LogConflict, Party,
+        RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink, Task, Ticket, Verdict,
     },
+};
+use crate::{
+    model::Refused,
+    router::FleetRouter,
+    rpc::{Variant, extract},
 };
 
 /// How often a link is read again because somebody else changed it.
@@ -32,9 +32,7 @@ pub struct SiteStore(FleetRouter);
 impl FleetRouter {
     /// There are none before every member of the cluster can read their rows.
     pub fn sites(&self) -> Result<SiteStore, Refused> {
-        if self.0.nodes.oldest_release() < Release::V0_2 {
-            return Err(Refused::Unavailable);
-        }
+        self.0.require::<GetLinks>()?;
         Ok(SiteStore(self.clone()))
     }
 }
@@ -54,11 +52,13 @@ impl SiteStore {
         &self,
         site: Option<&str>,
     ) -> Result<(BTreeMap<String, Link>, u64), Refused> {
-        let Told::Links(links, restores) = self.ask(Ask::Links(site.map(str::to_owned))).await?
-        else {
-            return Err(unfitting());
-        };
-        Ok((links, restores))
+let request = GetLinks {
+                site: site.map(str::to_owned),
+            };
+        self.0
+            .0
+            .call(request)
+            .await
     }
 
     /// The link of a site.
@@ -77,8 +77,11 @@ impl SiteStore {
             let mut after = before.clone();
             let outcome = change(&mut after);
             let is_same = before == after;
-            let swap = Ask::Swap(site.to_owned(), Box::new((before, after)));
-            if is_same || self.ask(swap).await? == Told::Done(true) {
+            let swap = SwapLink {
+                site: site.to_owned(),
+                links: Box::new((before, after)),
+            };
+            if is_same || self.0.0.call(swap).await? {
                 return Ok(outcome);
             }
         }
@@ -91,12 +94,13 @@ impl SiteStore {
         site: Option<&str>,
         most: u32,
     ) -> Result<BTreeMap<String, Backlog>, Refused> {
-        let ask = |shards| verb(Ask::Backlog(shards, site.map(str::to_owned), most));
+        let request = |shards| CountBacklog {
+            shards,
+            site: site.map(str::to_owned),
+            limit: most,
+        };
         let mut all = BTreeMap::<_, Backlog>::new();
-        for answer in self.0.0.scatter(ask).await? {
-            let Told::Backlog(some) = told(answer)? else {
-                return Err(unfitting());
-            };
+        for some in self.0.0.scatter(request).await? {
             for (site, backlog) in some {
                 *all.entry(site).or_default() += backlog;
             }
@@ -113,16 +117,13 @@ impl SiteStore {
     /// Has every shard fill, show or forget; whether all are done. Those that are not go on: ask again.
     pub async fn walk(&self, party: &Party, task: &Task) -> Result<bool, Refused> {
         let all = self.each(party, task).await?;
-        Ok(all.iter().all(|told| *told == Told::Done(true)))
+        Ok(!all.contains(&false))
     }
 
     /// What is next for the other end, about so many bytes.
     pub async fn collect(&self, party: &Party, bytes: u32) -> Result<Collected, Refused> {
         let mut all = Collected::default();
-        for told in self.each(party, &Task::Collect(bytes)).await? {
-            let Told::Collected(some) = told else {
-                return Err(unfitting());
-            };
+        for some in self.each(party, &Task::Collect(bytes)).await? {
             all.add(some, bytes as usize);
         }
         Ok(all)
@@ -137,19 +138,27 @@ impl SiteStore {
         if receipts.is_empty() {
             return Ok(());
         }
-        self.each(party, &Task::Settle(receipts)).await.map(drop)
+        self.each::<bool>(party, &Task::Settle(receipts))
+            .await
+            .map(drop)
     }
 
     /// Queues whatever of a device the other end may lack; whether it is the site's.
     pub async fn review(&self, party: &Party, device: &DeviceId) -> Result<bool, Refused> {
-        let review = Ask::Device(device.clone(), Job::Review(party.clone()));
-        Ok(self.ask(review).await? == Told::Done(true))
+        let review = RunDeviceJob {
+            device: device.clone(),
+            job: Job::Review(party.clone()),
+        };
+        extract(self.0.0.call(review).await?)
     }
 
     /// In the cloud, of a device that is not the site's: whether it was, and the site has not acknowledged the move.
     pub async fn is_leaving(&self, party: &Party, device: &DeviceId) -> Result<bool, Refused> {
-        let question = Ask::Device(device.clone(), Job::IsLeaving(party.clone()));
-        Ok(self.ask(question).await? == Told::Done(true))
+        let question = RunDeviceJob {
+            device: device.clone(),
+            job: Job::IsLeaving(party.clone()),
+        };
+        extract(self.0.0.call(question).await?)
     }
 
     /// Takes in an item that is no entry of a list. A certificate or a ban comes back as it is to be: the caller makes it so.
@@ -160,14 +169,11 @@ impl SiteStore {
     ) -> Result<(Verdict, Option<Content>), Refused> {
         let device = incoming.item.device().cloned();
         let job = Job::Receive(party.clone(), Box::new(incoming));
-        let ask = match device {
-            Some(device) => Ask::Device(device, job),
-            None => Ask::Loose(party.site.clone(), job),
-        };
-        let Told::Received(verdict, content) = self.ask(ask).await? else {
-            return Err(unfitting());
-        };
-        Ok((verdict, content))
+        if let Some(device) = device {
+            return extract(self.0.0.call(RunDeviceJob { device, job }).await?);
+        }
+        let site = party.site.clone();
+        self.0.0.call(RunSiteJob { site, job }).await
     }
 
     /// Takes in entries of a list; those without a replica are reviewed.
@@ -187,7 +193,14 @@ impl SiteStore {
         conflict: Conflict,
         was_found_here: bool,
     ) -> Result<(), Refused> {
-        self.ask(Ask::Log(party.clone(), conflict, was_found_here))
+let request = LogConflict {
+                party: party.clone(),
+                conflict,
+                was_found_here,
+            };
+        self.0
+            .0
+            .call(request)
             .await
             .map(drop)
     }
@@ -204,10 +217,7 @@ impl SiteStore {
         let (site, end) = (site.to_owned(), End::Cloud);
         let task = Task::Conflicts(after, device, u32::try_from(limit).unwrap_or(u32::MAX));
         let mut page = ConflictPage::default();
-        for told in self.each(&Party { site, end }, &task).await? {
-            let Told::Conflicts(some) = told else {
-                return Err(unfitting());
-            };
+        for some in self.each(&Party { site, end }, &task).await? {
             page.add(some, limit);
         }
         Ok(page)
@@ -220,7 +230,13 @@ impl SiteStore {
         item: Item,
         content: Content,
     ) -> Result<(), Refused> {
-        self.ask(Ask::Device(device.clone(), Job::Observe(item, content)))
+let request = RunDeviceJob {
+                device: device.clone(),
+                job: Job::Observe(item, content),
+            };
+        self.0
+            .0
+            .call(request)
             .await
             .map(drop)
     }
@@ -233,11 +249,19 @@ impl SiteStore {
     ) -> Result<(), Refused> {
         let item = Item::Certificate(None, certificate.id);
         let job = Job::Observe(item, content::of_certificate(certificate));
-        self.ask(Ask::Loose(site.to_owned(), job)).await.map(drop)
+let request = RunSiteJob {
+                site: site.to_owned(),
+                job,
+            };
+        self.0
+            .0
+            .call(request)
+            .await
+            .map(drop)
     }
 
     /// A certificate was changed. `is_followed`: the shard of its device follows sites.
-    pub(super) async fn certificate_changed(
+    pub(crate) async fn certificate_changed(
         &self,
         certificate: &Certificate,
         is_followed: bool,
@@ -260,32 +284,17 @@ impl SiteStore {
         Ok(())
     }
 
-    async fn ask(&self, ask: Ask) -> Result<Told, Refused> {
-        let shard = subject(self.0.local(), &ask).ok_or(Refused::Unavailable)?;
-        told(Box::pin(self.0.0.route(&shard, verb(ask))).await?)
+    async fn each<T: Variant<SiteResponse>>(
+        &self,
+        party: &Party,
+        task: &Task,
+    ) -> Result<Vec<T>, Refused> {
+        let request = |shards| RunShardTask {
+            shards,
+            party: party.clone(),
+            task: task.clone(),
+        };
+        let responses = self.0.0.scatter(request).await?;
+        responses.into_iter().map(extract).collect()
     }
-
-    async fn each(&self, party: &Party, task: &Task) -> Result<Vec<Told>, Refused> {
-        let ask = |shards| verb(Ask::Each(shards, party.clone(), task.clone()));
-        let answers = self.0.0.scatter(ask).await?;
-        answers.into_iter().map(told).collect()
-    }
-}
-
-fn verb(ask: Ask) -> Verb {
-    Verb::Sites(Box::new(ask))
-}
-
-fn told(answer: Answer) -> Result<Told, Refused> {
-    if let Answer::Sites(told) = answer {
-        Ok(*told)
-    } else {
-        Err(unfitting())
-    }
-}
-
-/// The answer itself is not logged: it may hold biometric data.
-fn unfitting() -> Refused {
-    tracing::error!("internal error: unexpected site sync reply from a shard owner");
-    Refused::Unknown
 }

@@ -5,7 +5,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::remote::site_sync::Incoming;
+use super::rpc::Incoming;
 
 /// What this end makes of an item of the other.
 pub(crate) fn reconciled(

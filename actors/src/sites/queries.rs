@@ -9,14 +9,11 @@ use umbel_core::{
 };
 use umbel_storage::table::{Table, Write};
 
-use super::rows::{self, Changes, PAGE, Unsent};
-use crate::{
-    metrics::SITE_SKIPPED,
-    model::Refused,
-    records,
-    remote::site_sync::{Change, Collected, ConflictPage, Party, Ticket},
-    shard::Shard,
+use super::{
+    rows::{self, Changes, PAGE, Unsent},
+    rpc::{Change, Collected, ConflictPage, Party, Ticket},
 };
+use crate::{metrics::SITE_SKIPPED, model::Refused, records, shard::Shard};
 
 /// What one change may weigh: it has to fit the body of a request.
 const CHANGE_BYTES_MAX: usize = 240 << 10;

@@ -22,8 +22,8 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::marks::Mark;
-use crate::{metrics::SITE_CONFLICTS, model::Refused, records::Rows, remote::site_sync::Party};
+use super::{rpc::Party, state::Mark};
+use crate::{metrics::SITE_CONFLICTS, model::Refused, records::Rows};
 
 const FORMAT: u8 = 1;
 pub(crate) const LINK: &str = "l";

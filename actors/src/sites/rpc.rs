@@ -1,12 +1,60 @@
 //! What nodes say to each other about the links of sites. Variants are only ever added at the end.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::{DeviceId, ShardId},
+    ids::{DeviceId, NodeId, ShardId},
     site_sync::{Backlog, Conflict, Content, End, Item, Link, Replica},
 };
+
+use super::{
+    bulk,
+    owner::{self, HOME},
+    queries,
+    rows::Changes,
+};
+use crate::{
+    device::sync,
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+    shard::Shard,
+};
+
+requests! {
+    pub enum SiteRequest -> SiteResponse {
+        GetLinks(GetLinks) since V0_2,
+        SwapLink(SwapLink) since V0_2,
+        Backlog(CountBacklog) since V0_2,
+        ShardTask(RunShardTask) since V0_2,
+        DeviceJob(RunDeviceJob) since V0_2,
+        LogConflict(LogConflict) since V0_2,
+        SiteJob(RunSiteJob) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub enum SiteResponse {
+        /// Links by site, and a number that changes when this cluster is restored.
+        Links((BTreeMap<String, Link>, u64)),
+        /// Whether it is so now. Of a review: whether the device is the site's.
+        Done(bool),
+        /// By site.
+        Backlog(BTreeMap<String, Backlog>),
+        /// What is next.
+        Collected(Collected),
+        /// Conflicts.
+        Conflicts(ConflictPage),
+        /// What became of an item; and what it is to be now, if it lies elsewhere.
+        Received((Verdict, Option<Content>)),
+    }
+}
 
 /// A linked site, and which end of its link this cluster is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +101,7 @@ impl Change {
 
     /// No fewer bytes than it has on its way, with its ticket.
     pub fn weight(&self) -> usize {
-        let names = 2 * crate::site_sync::rows::item_key(self.item()).len();
+        let names = 2 * crate::sites::rows::item_key(self.item()).len();
         names
             + match self {
                 Self::Item { replica, .. } => replica.weight(),
@@ -71,25 +119,6 @@ pub enum Verdict {
     Later,
     /// Its device is not known there: everything of that is sent again.
     Unknown,
-}
-
-/// A question to owners.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Of the first shard: the link of a site, or all.
-    Links(Option<String>),
-    /// Of the first shard: if the link of a site is the first of these, make it the second.
-    Swap(String, Box<(Option<Link>, Option<Link>)>),
-    /// What waits in some shards for a site, or for each; so many are counted in a shard at most.
-    Backlog(Vec<ShardId>, Option<String>, u32),
-    /// Of each of some shards.
-    Each(Vec<ShardId>, Party, Task),
-    /// Of the actor of a device.
-    Device(DeviceId, Job),
-    /// Of the shard of an item: enter a conflict into the log; for the other end, too, if it was found here.
-    Log(Party, Conflict, bool),
-    /// Of the shard of the site: work on an item that is no device's, and no entry of a list.
-    Loose(String, Job),
 }
 
 /// What each shard does for a site.
@@ -157,19 +186,141 @@ pub struct ConflictPage {
     pub next: Option<String>,
 }
 
-/// An answer.
+/// Of the first shard: the link of a site, or all.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
-    /// Links by site, and a number that changes when this cluster is restored.
-    Links(BTreeMap<String, Link>, u64),
-    /// Whether it is so now. Of a review: whether the device is the site's.
-    Done(bool),
-    /// By site.
-    Backlog(BTreeMap<String, Backlog>),
-    /// What is next.
-    Collected(Collected),
-    /// Conflicts.
-    Conflicts(ConflictPage),
-    /// What became of an item; and what it is to be now, if it lies elsewhere.
-    Received(Verdict, Option<Content>),
+pub struct GetLinks {
+    pub site: Option<String>,
+}
+
+impl Rpc for GetLinks {
+    type Reply = (BTreeMap<String, Link>, u64);
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.numbered(HOME).ok_or(Refused::NotOwner)?;
+        owner::links(&shard, self.site)
+    }
+}
+
+/// Of the first shard: if the link of a site is the first of these, make it the second.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwapLink {
+    pub site: String,
+    pub links: Box<(Option<Link>, Option<Link>)>,
+}
+
+impl Rpc for SwapLink {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(HOME)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.numbered(HOME).ok_or(Refused::NotOwner)?;
+        Box::pin(owner::swap(&shard, &self.site, *self.links)).await
+    }
+}
+
+/// What waits in some shards for a site, or for each; so many are counted in a shard at most.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountBacklog {
+    pub shards: Vec<ShardId>,
+    pub site: Option<String>,
+    pub limit: u32,
+}
+
+impl Rpc for CountBacklog {
+    type Reply = BTreeMap<String, Backlog>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let read = move |shards: &[Arc<Shard>]| {
+            queries::backlog(shards, self.site.as_deref(), self.limit.into())
+        };
+        fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// Of each of some shards.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunShardTask {
+    pub shards: Vec<ShardId>,
+    pub party: Party,
+    pub task: Task,
+}
+
+impl Rpc for RunShardTask {
+    type Reply = SiteResponse;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Box::pin(owner::each(fleet, &self.shards, self.party, self.task)).await
+    }
+}
+
+/// Of the actor of a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunDeviceJob {
+    pub device: DeviceId,
+    pub job: Job,
+}
+
+impl Rpc for RunDeviceJob {
+    type Reply = SiteResponse;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_of_key(self.device.as_str());
+        sync::ask(shard, &self.device, self.job).await
+    }
+}
+
+/// Of the shard of an item: enter a conflict into the log; for the other end, too, if it was found here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogConflict {
+    pub party: Party,
+    pub conflict: Conflict,
+    pub was_found_here: bool,
+}
+
+impl Rpc for LogConflict {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        let device = self.conflict.item.device();
+        Target::key(device.map_or(self.party.site.as_str(), DeviceId::as_str))
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = self.target().shard(fleet).ok_or(Refused::NotOwner)?;
+        let mut changes = Changes::new(shard.rows(), &self.party, self.conflict.at);
+        changes.log(&self.conflict, self.was_found_here)?;
+        bulk::commit(shard, shard.term()?, changes.writes).await?;
+        Ok(true)
+    }
+}
+
+/// Of the shard of the site: work on an item that is no device's, and no entry of a list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunSiteJob {
+    pub site: String,
+    pub job: Job,
+}
+
+impl Rpc for RunSiteJob {
+    type Reply = (Verdict, Option<Content>);
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.site.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_of_key(&self.site);
+        Box::pin(owner::loose(shard, &self.site, self.job)).await
+    }
 }

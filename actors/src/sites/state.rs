@@ -12,7 +12,8 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use umbel_core::site_sync::End;
 
-use crate::remote::site_sync::Party;
+use super::rpc::Party;
+use crate::shard::writer::ShardWriter;
 
 /// What a shard knows of a site. Its form is part of what is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +35,7 @@ pub(crate) struct Marks {
     /// Held by whoever works on all devices of a site.
     pub(crate) walk: Arc<tokio::sync::Mutex<()>>,
     /// Held by whoever changes a link, or an item that has no actor.
-    pub(crate) loose: tokio::sync::Mutex<()>,
+    pub(crate) writer: ShardWriter,
 }
 
 impl Marks {

@@ -16,16 +16,16 @@ use umbel_storage::{
     table::{Operation, Write},
 };
 
-use super::device;
-use crate::{
-    remote::site_sync::{
-        Ask, Change, Collected, ConflictPage, Incoming, Job, Party, Task, Ticket, Told, Verdict,
+use super::{
+    rows::{Stored, Unsent},
+    rpc::{
+        Change, Collected, ConflictPage, CountBacklog, GetLinks, Incoming, Job, LogConflict, Party,
+        RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest, SiteResponse, SwapLink, Task, Ticket,
+        Verdict,
     },
-    site_sync::{
-        marks::Mark,
-        rows::{Stored, Unsent},
-    },
+    state::Mark,
 };
+use crate::tests::device;
 
 const NOW: Timestamp = Timestamp::from_millis(5);
 
@@ -158,18 +158,39 @@ fn what_nodes_say_of_sites_keeps_its_bytes() {
         Job::Observe(item.clone(), content::of_whole(&1, Some(NOW))),
     ];
     let asks = vec![
-        Ask::Links(None),
-        Ask::Swap(site.clone(), Box::new((None, None))),
-        Ask::Backlog(shards.clone(), None, 1),
-        Ask::Each(shards, party.clone(), Task::Forget),
-        Ask::Device(device("d"), Job::Show(party.clone())),
-        Ask::Log(party.clone(), conflict(), true),
-        Ask::Loose(site.clone(), Job::Show(party)),
+        SiteRequest::GetLinks(GetLinks { site: None }),
+        SiteRequest::SwapLink(SwapLink {
+            site: site.clone(),
+            links: Box::new((None, None)),
+        }),
+        SiteRequest::Backlog(CountBacklog {
+            shards: shards.clone(),
+            site: None,
+            limit: 1,
+        }),
+        SiteRequest::ShardTask(RunShardTask {
+            shards,
+            party: party.clone(),
+            task: Task::Forget,
+        }),
+        SiteRequest::DeviceJob(RunDeviceJob {
+            device: device("d"),
+            job: Job::Show(party.clone()),
+        }),
+        SiteRequest::LogConflict(LogConflict {
+            party: party.clone(),
+            conflict: conflict(),
+            was_found_here: true,
+        }),
+        SiteRequest::SiteJob(RunSiteJob {
+            site: site.clone(),
+            job: Job::Show(party),
+        }),
     ];
     let answers = vec![
-        Told::Links([].into(), 2),
-        Told::Done(true),
-        Told::Backlog(
+        SiteResponse::Links(([].into(), 2)),
+        SiteResponse::Done(true),
+        SiteResponse::Backlog(
             [(
                 site,
                 Backlog {
@@ -179,13 +200,13 @@ fn what_nodes_say_of_sites_keeps_its_bytes() {
             )]
             .into(),
         ),
-        Told::Collected(Collected {
+        SiteResponse::Collected(Collected {
             reviews: vec![(ticket.clone(), item)],
             changes: vec![(ticket, Change::Conflict(conflict()))],
             has_more: true,
         }),
-        Told::Conflicts(ConflictPage::default()),
-        Told::Received(Verdict::Later, None),
+        SiteResponse::Conflicts(ConflictPage::default()),
+        SiteResponse::Received((Verdict::Later, None)),
     ];
     assert_eq!(
         [hex(&tasks), hex(&jobs), hex(&asks), hex(&answers)],

@@ -6,7 +6,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::join_all;
 use metrics::counter;
 use umbel_core::{
-    cluster::Release,
     controller::SensorTopic,
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
@@ -15,15 +14,14 @@ use umbel_core::{
     },
 };
 
-use super::{FleetRouter, Inner, odd};
+use super::{
+    registry::RunningStream,
+    rpc::{ForwardReports, GetLatestValues, GetStreamStatuses},
+};
 use crate::{
-    bookkeeping::streams::RunningStream,
     metrics::STREAM_UNKNOWN_RULE,
     model::Refused,
-    remote::{
-        Answer, Verb,
-        reports::{Ask, Told},
-    },
+    router::{FleetRouter, Inner},
 };
 
 /// What streams and sinks did with a message.
@@ -36,7 +34,7 @@ pub struct Tapped {
     /// What its acknowledgement waits for.
     pub spooled: Vec<Spooled>,
     /// And what a profile makes of it.
-    pub committed: Option<super::Committed>,
+    pub committed: Option<crate::Committed>,
 }
 
 /// How streams are doing in the whole cluster.
@@ -51,7 +49,7 @@ pub struct StreamStatuses {
 impl FleetRouter {
     /// Says where the sinks of this node are. Only the first call counts.
     pub fn deliver_to(&self, sinks: Arc<dyn SinkPort>) {
-        let events = super::event_sinks::ToSinks(Arc::clone(&sinks));
+        let events = crate::events::sink_observer::ToSinks(Arc::clone(&sinks));
         self.0.fleet.observe_events(Arc::new(events));
         if self.0.sinks.set(sinks).is_err() {
             tracing::warn!("the sinks are already attached");
@@ -105,16 +103,8 @@ impl FleetRouter {
             Err(Refused::NotOwner) => return Ok(BTreeMap::new()),
             read => return read,
         }
-        let verb = Verb::Reports(Box::new(Ask::Latest(device.clone())));
-        let answer = inner
-            .route(inner.fleet.shard_of_key(device.as_str()), verb)
-            .await?;
-        if let Answer::Reports(told) = &answer
-            && let Told::Latest(latest) = told.as_ref()
-        {
-            return Ok(latest.clone());
-        }
-        Err(odd(device, &answer))
+        let device = device.clone();
+        inner.call(GetLatestValues { device }).await
     }
 
     /// Asks every node how the streams are doing.
@@ -140,12 +130,12 @@ impl FleetRouter {
 }
 
 impl Inner {
-    pub(super) fn do_all_know_streams(&self) -> bool {
-        self.nodes.oldest_release() >= Release::V0_2
+    pub(crate) fn do_all_know_streams(&self) -> bool {
+        self.supports::<ForwardReports>()
     }
 
     /// Shows streams what a device said with a heartbeat, as a message of its own topic.
-    pub(super) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Vec<Spooled> {
+    pub(crate) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Vec<Spooled> {
         let common = &self.fleet.common;
         let topic = format!("umbel/devices/{device}/heartbeat");
         let payload = said.map_or_else(|| "{}".into(), Into::into);
@@ -167,7 +157,7 @@ impl Inner {
             .collect()
     }
 
-    pub(super) fn pass_on(
+    pub(crate) fn pass_on(
         &self,
         running: &RunningStream,
         message: &Message,
@@ -191,16 +181,7 @@ impl Inner {
     }
 
     async fn statuses_of(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {
-        if !self.do_all_know_streams() {
-            return None;
-        }
-        let verb = Verb::Reports(Box::new(Ask::Statuses));
-        let answer = self.peers.ask(node, &verb, self.timing.deadline).await;
-        if let Ok(Answer::Reports(told)) = answer
-            && let Told::Statuses(statuses) = *told
-        {
-            return Some(statuses);
-        }
-        None
+        let reply = self.call_node(node, GetStreamStatuses, self.timing.deadline);
+        reply.await.ok()?.ok()
     }
 }

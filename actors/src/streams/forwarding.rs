@@ -25,14 +25,14 @@ use umbel_core::{
     stream::Report,
 };
 
-use super::{Inner, route::Way};
+use super::{
+    registry::Dropped,
+    rpc::{Batch, ForwardReports, Forwarded, StreamRequest},
+};
 use crate::{
-    bookkeeping::streams::Dropped,
     metrics::STREAM_QUEUE_BYTES,
-    remote::{
-        Answer, Verb,
-        reports::{Ask, Batch, Forwarded, Told},
-    },
+    router::Inner,
+    rpc::{FleetRequest, WireRequest as _, route::Way},
 };
 
 /// What may wait in all queues together: 33,000 reports a second for five seconds without any owner. Beyond half of it a shard
@@ -48,7 +48,7 @@ const LINGER: Duration = Duration::from_millis(20);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The queues of a gateway.
-pub(super) struct Queues {
+pub(crate) struct Queues {
     lanes: Box<[Mutex<Lane>]>,
     /// Of all that is not taken yet.
     bytes: AtomicUsize,
@@ -74,7 +74,7 @@ impl Lane {
 }
 
 impl Queues {
-    pub(super) fn new(shards: usize) -> Self {
+    pub(crate) fn new(shards: usize) -> Self {
         Self {
             lanes: (0..shards).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
@@ -82,7 +82,7 @@ impl Queues {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.load(Relaxed) == 0
     }
 
@@ -109,7 +109,7 @@ impl Queues {
 }
 
 /// Sends what is queued, until it is told to stop.
-pub(super) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
+pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let mut sendings = JoinSet::new();
     let forwarding = async {
         loop {
@@ -218,22 +218,24 @@ impl Inner {
         if lane.waiting.is_empty() {
             lane.waiting.shrink_to(2 * count);
         }
-        let id = self.call().id;
+        let id = self.new_call().id;
         Some((Batch { id, shard, reports }, bytes))
     }
 
     async fn send_batches(self: Arc<Self>, owner: NodeId, batches: Vec<Batch>) {
         let began = Instant::now();
-        let verb = Verb::Reports(Box::new(Ask::Take(batches)));
-        let answer = self.peers.ask(owner, &verb, self.timing.deadline).await;
-        let mut refused = None;
-        if let Ok(Answer::Reports(told)) = answer
-            && let Told::TakenBut(shards) = *told
-        {
-            refused = Some(shards);
-        }
-        let Verb::Reports(ask) = verb else { return };
-        let Ask::Take(batches) = *ask else { return };
+        // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
+        let request = ForwardReports { batches }.into_request();
+        let response = self.peers.ask(owner, &request, self.timing.deadline).await;
+        let refused = response
+            .ok()
+            .and_then(|response| response.into_reply::<ForwardReports>().ok());
+        let FleetRequest::Streams(request) = request else {
+            return;
+        };
+        let StreamRequest::Forward(ForwardReports { batches }) = *request else {
+            return;
+        };
         let is_again = |batch: &Batch| {
             refused
                 .as_ref()

@@ -11,7 +11,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::remote::RequestId;
+use crate::rpc::RequestId;
 
 /// Devices without a record that a shard keeps values of. Whoever may publish for others can make up any number of names.
 const UNREGISTERED_MAX: usize = 4_096;
@@ -160,12 +160,17 @@ impl LatestTable {
         }
     }
 
+    /// Whether this owner has deleted the device. It may have been registered again since.
+    pub(crate) fn was_deleted(&self, device: &DeviceId) -> bool {
+        self.deleted.contains(device)
+    }
+
     /// Whether a device without a record has neither values nor a known deletion. After too many deletions, each such device
     /// counts as deleted.
     pub(crate) fn is_lost(&self, device: &DeviceId) -> bool {
         !self.unregistered.contains_key(device)
             && self.deleted.len() < DELETED_MAX
-            && !self.deleted.contains(device)
+            && !self.was_deleted(device)
     }
 }
 

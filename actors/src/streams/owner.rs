@@ -8,27 +8,12 @@ use umbel_core::{
     stream::{HistoryPort, Latest, LatestValues, Report, Stream},
 };
 
-use super::LocalFleet;
-use crate::{
-    bookkeeping::{latest::Full, streams::Dropped},
-    model::Refused,
-    remote::reports::{Ask, Batch, Forwarded, Told},
-    shard::Shard,
+use super::{
+    latest::Full,
+    registry::Dropped,
+    rpc::{Batch, Forwarded},
 };
-
-/// Answers for the shards of this node.
-pub(super) fn serve(fleet: &LocalFleet, ask: Ask) -> Result<Told, Refused> {
-    match ask {
-        Ask::Take(batches) => {
-            let refused = batches
-                .into_iter()
-                .filter_map(|batch| fleet.take(batch).err());
-            Ok(Told::TakenBut(refused.map(|batch| batch.shard).collect()))
-        },
-        Ask::Latest(device) => fleet.latest(&device).map(Told::Latest),
-        Ask::Statuses => Ok(Told::Statuses(fleet.common.streams.statuses())),
-    }
-}
+use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
 
 impl LocalFleet {
     /// Runs these streams from now on.
@@ -125,14 +110,14 @@ impl LocalFleet {
 }
 
 impl Shard {
-    pub(super) fn has_device(&self, device: &DeviceId) -> bool {
+    pub(crate) fn has_device(&self, device: &DeviceId) -> bool {
         let table = self.table.read();
         let slot = table.get(&ClientId::from(device.clone()));
         slot.is_some_and(|slot| slot.is_stored() && slot.is_device())
     }
 
     /// The latest value of a metric, for queries.
-    pub(super) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
+    pub(crate) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
         Some(self.latest.read().of(device)?.get(metric)?.value)
     }
 }

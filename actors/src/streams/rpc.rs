@@ -4,11 +4,36 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::{DeviceId, ShardId},
+    ids::{DeviceId, NodeId, ShardId},
     stream::{Latest, Report, Status},
 };
 
-use super::RequestId;
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{RequestId, Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum StreamRequest -> StreamResponse {
+        Forward(ForwardReports) since V0_2,
+        Latest(GetLatestValues) since V0_2,
+        Statuses(GetStreamStatuses) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum StreamResponse {
+        /// All is taken but the batches of these shards, which it does not serve.
+        RejectedShards(Vec<ShardId>),
+        /// By metric.
+        Latest(BTreeMap<String, Latest>),
+        /// By stream.
+        Statuses(BTreeMap<String, Status>),
+    }
+}
 
 /// A report on its way to the owner of its device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,24 +55,48 @@ pub struct Batch {
     pub reports: Vec<Forwarded>,
 }
 
-/// A question to another node. The order is part of the format.
+/// Take these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask {
-    /// Take these.
-    Take(Vec<Batch>),
-    /// The latest values of a device.
-    Latest(DeviceId),
-    /// How its streams are doing.
-    Statuses,
+pub struct ForwardReports {
+    pub batches: Vec<Batch>,
 }
 
-/// An answer. The order is part of the format.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Told {
-    /// All is taken but the batches of these shards, which it does not serve.
-    TakenBut(Vec<ShardId>),
-    /// By metric.
-    Latest(BTreeMap<String, Latest>),
-    /// By stream.
-    Statuses(BTreeMap<String, Status>),
+impl Rpc for ForwardReports {
+    type Reply = Vec<ShardId>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let batches = self.batches.into_iter();
+        let refused = batches.filter_map(|batch| fleet.take(batch).err());
+        Ok(refused.map(|batch| batch.shard).collect())
+    }
+}
+
+/// The latest values of a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetLatestValues {
+    pub device: DeviceId,
+}
+
+impl Rpc for GetLatestValues {
+    type Reply = BTreeMap<String, Latest>;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.latest(&self.device)
+    }
+}
+
+/// How its streams are doing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetStreamStatuses;
+
+impl Rpc for GetStreamStatuses {
+    type Reply = BTreeMap<String, Status>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Ok(fleet.common.streams.statuses())
+    }
 }

@@ -13,17 +13,18 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{
-    super::{device, eventually, quick},
-    heartbeats::hex,
-    net::{Net, shard},
+use super::rpc::{
+    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, StreamRequest,
+    StreamResponse,
 };
 use crate::{
     Filter,
+    heartbeats::cluster_tests::hex,
     ports::Clock as _,
-    remote::{
-        RequestId,
-        reports::{Ask, Batch, Forwarded, Told},
+    rpc::RequestId,
+    tests::{
+        device, eventually, quick,
+        router::net::{Net, shard},
     },
 };
 
@@ -222,13 +223,17 @@ fn what_nodes_say_about_reports_keeps_its_bytes() {
         last_failure: Some(Failure::new(at(6), "r".to_owned())),
     };
     let asks = [
-        Ask::Take(vec![batch]),
-        Ask::Latest(device("d")),
-        Ask::Statuses,
+        StreamRequest::Forward(ForwardReports {
+            batches: vec![batch],
+        }),
+        StreamRequest::Latest(GetLatestValues {
+            device: device("d"),
+        }),
+        StreamRequest::Statuses(GetStreamStatuses),
     ];
     let told = [
-        Told::TakenBut(vec![ShardId(3)]),
-        Told::Latest(
+        StreamResponse::RejectedShards(vec![ShardId(3)]),
+        StreamResponse::Latest(
             [(
                 "a".to_owned(),
                 Latest {
@@ -238,7 +243,7 @@ fn what_nodes_say_about_reports_keeps_its_bytes() {
             )]
             .into(),
         ),
-        Told::Statuses([("s".to_owned(), status)].into()),
+        StreamResponse::Statuses([("s".to_owned(), status)].into()),
     ];
     assert_eq!(
         asks.map(|ask| hex(&ask)),

@@ -190,8 +190,8 @@ async fn a_connect_that_its_gateway_has_given_up_is_not_worked_on() {
         ..quick()
     })
     .await;
-    let call = |number| crate::remote::Call {
-        id: crate::remote::RequestId {
+    let call = |number| crate::rpc::Call {
+        id: crate::rpc::RequestId {
             number,
             ..Default::default()
         },
@@ -222,8 +222,8 @@ async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_
         ..quick()
     })
     .await;
-    let call = |number| crate::remote::Call {
-        id: crate::remote::RequestId {
+    let call = |number| crate::rpc::Call {
+        id: crate::rpc::RequestId {
             number,
             ..Default::default()
         },

@@ -9,10 +9,11 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::wire::hex;
+use super::wire_format::hex;
 use crate::{
     Filter,
-    remote::{Answer, Verb, map::Draw},
+    rpc::{FleetRequest, FleetResponse},
+    search::rpc::MapDevices,
 };
 
 #[test]
@@ -34,7 +35,7 @@ fn a_question_for_a_map_and_its_answer_keep_their_bytes() {
             flapping: false,
         },
     );
-    let draw = Draw {
+    let draw = MapDevices {
         shards: vec![ShardId(4)],
         filter: Filter::default(),
         query: Query::parse("id:d").ok(),
@@ -42,8 +43,8 @@ fn a_question_for_a_map_and_its_answer_keep_their_bytes() {
     };
     assert_eq!(
         [
-            hex(&Verb::Draw(Box::new(draw))),
-            hex(&Answer::Map(Box::new(map)))
+            hex(&FleetRequest::Map(Box::new(draw))),
+            hex(&FleetResponse::Map(Box::new(map)))
         ],
         [
             "1d0104000000000000010469643a64000000000000000000000000000000000000000000000040000000000000004003010173000000000000f03f000000000000f03f0101640102",

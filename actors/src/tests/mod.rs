@@ -1,25 +1,18 @@
 //! Behaviour of the fleet over a ledger in memory, an outbox that writes down, and a clock that is moved.
 
-mod alerts;
-mod bounds;
-mod configurations;
 mod crash;
-mod events;
-mod executions;
-mod heartbeats;
-mod list_sync;
-mod lists;
+mod garbage_collection;
+mod limits;
 mod map;
+mod passivation;
 mod recovery;
-mod router;
+mod registry;
+pub(crate) mod router;
 mod sessions;
 mod shadows;
-mod site_sync;
-mod sleep;
 mod sorted;
-mod sweep;
 mod unknown_outcome;
-mod wire;
+pub(crate) mod wire_format;
 mod wire_variants;
 
 use std::{
@@ -51,14 +44,14 @@ use crate::{
 };
 
 /// Long enough for a slow machine; only a failing test waits for it.
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A clock that moves when told to.
 #[derive(Default)]
-struct ManualClock(AtomicU64);
+pub(crate) struct ManualClock(AtomicU64);
 
 impl ManualClock {
-    fn advance(&self, by: Duration) {
+    pub(crate) fn advance(&self, by: Duration) {
         self.0
             .fetch_add(by.as_millis().try_into().expect("short"), Ordering::SeqCst);
     }
@@ -76,26 +69,26 @@ impl Clock for ManualClock {
 
 /// What the outbox was asked to do, in order.
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+pub(crate) enum Told {
     Published(String, Value),
     Evicted(ClientId, SessionEpoch, EvictReason),
     Ended(ClientId, SessionEpoch),
 }
 
 #[derive(Default)]
-struct Recorder(Mutex<Vec<Told>>, AtomicBool);
+pub(crate) struct Recorder(Mutex<Vec<Told>>, AtomicBool);
 
 impl Recorder {
-    fn take(&self) -> Vec<Told> {
+    pub(crate) fn take(&self) -> Vec<Told> {
         std::mem::take(&mut self.0.lock())
     }
 
     /// From now on a publish is noted and never ends.
-    fn stop_delivering(&self) {
+    pub(crate) fn stop_delivering(&self) {
         self.1.store(true, Ordering::SeqCst);
     }
 
-    fn topics(&self) -> Vec<String> {
+    pub(crate) fn topics(&self) -> Vec<String> {
         let told = self.0.lock();
         let topics = told.iter().filter_map(|told| match told {
             Told::Published(topic, _) => Some(topic.clone()),
@@ -129,7 +122,7 @@ impl Outbox for Recorder {
 }
 
 /// Short where a test waits for it.
-const TIMING: Timing = Timing {
+pub(crate) const TIMING: Timing = Timing {
     deadline: Duration::from_secs(2),
     patient_deadline: Duration::from_secs(8),
     nobody_within: Duration::from_millis(300),
@@ -140,17 +133,17 @@ const TIMING: Timing = Timing {
 };
 
 /// A node without others, and the world around it.
-struct World {
-    router: FleetRouter,
-    rounds: Rounds,
-    running: Running,
-    ledger: MemoryLedger,
-    outbox: Arc<Recorder>,
-    clock: Arc<ManualClock>,
-    boot: u64,
+pub(crate) struct World {
+    pub(crate) router: FleetRouter,
+    pub(crate) rounds: Rounds,
+    pub(crate) running: Running,
+    pub(crate) ledger: MemoryLedger,
+    pub(crate) outbox: Arc<Recorder>,
+    pub(crate) clock: Arc<ManualClock>,
+    pub(crate) boot: u64,
 }
 
-fn quick() -> Config {
+pub(crate) fn quick() -> Config {
     Config {
         tick: Duration::from_millis(2),
         ..Config::default()
@@ -158,11 +151,15 @@ fn quick() -> Config {
 }
 
 impl World {
-    async fn new(config: Config) -> Self {
+    pub(crate) async fn new(config: Config) -> Self {
         Self::over(MemoryLedger::new(4), config, Arc::default()).await
     }
 
-    async fn over(ledger: MemoryLedger, config: Config, clock: Arc<ManualClock>) -> Self {
+    pub(crate) async fn over(
+        ledger: MemoryLedger,
+        config: Config,
+        clock: Arc<ManualClock>,
+    ) -> Self {
         static BOOTS: AtomicU64 = AtomicU64::new(1);
         let boot = BOOTS.fetch_add(1, Ordering::SeqCst);
         let outbox = Arc::<Recorder>::default();
@@ -191,7 +188,7 @@ impl World {
     }
 
     /// What a restart after a crash at this moment finds.
-    async fn crashed(self, config: Config) -> Self {
+    pub(crate) async fn crashed(self, config: Config) -> Self {
         let copy = self.ledger.crash_copy();
         let clock = Arc::clone(&self.clock);
         self.rounds.shutdown().await;
@@ -200,7 +197,7 @@ impl World {
     }
 
     /// Of a connection to this node.
-    fn hello(&self, will: Option<Will>) -> Connect {
+    pub(crate) fn hello(&self, will: Option<Will>) -> Connect {
         Connect {
             gateway: NodeId(1),
             gateway_boot: self.boot,
@@ -208,12 +205,12 @@ impl World {
         }
     }
 
-    async fn connect(&self, id: &str, will: Option<Will>) -> Opened {
+    pub(crate) async fn connect(&self, id: &str, will: Option<Will>) -> Opened {
         let opened = self.router.connect(&client(id), self.hello(will)).await;
         opened.expect("admitted")
     }
 
-    async fn disconnect(
+    pub(crate) async fn disconnect(
         &self,
         id: &str,
         epoch: SessionEpoch,
@@ -226,28 +223,28 @@ impl World {
     }
 
     /// A device as it is committed.
-    fn view(&self, id: &str) -> DeviceView {
+    pub(crate) fn view(&self, id: &str) -> DeviceView {
         let view = self.router.local().client(&client(id));
         view.expect("readable").expect("known")
     }
 
-    fn count(&self, presence: Presence) -> usize {
+    pub(crate) fn count(&self, presence: Presence) -> usize {
         count(&self.router, presence)
     }
 
-    fn awake(&self) -> usize {
+    pub(crate) fn awake(&self) -> usize {
         awake(&self.router)
     }
 
-    async fn update(&self, id: &str, body: &str) -> Result<Reply, Refused> {
+    pub(crate) async fn update(&self, id: &str, body: &str) -> Result<Reply, Refused> {
         self.shadow(id, request(Verb::Update, body)).await
     }
 
-    async fn shadow(&self, id: &str, request: Request) -> Result<Reply, Refused> {
+    pub(crate) async fn shadow(&self, id: &str, request: Request) -> Result<Reply, Refused> {
         self.router.shadow(&device(id), request).await
     }
 
-    async fn version(&self, id: &str) -> u64 {
+    pub(crate) async fn version(&self, id: &str) -> u64 {
         version(
             &self
                 .shadow(id, request(Verb::Get, ""))
@@ -258,24 +255,24 @@ impl World {
 }
 
 /// How many devices of this node have this presence, as its metrics show it.
-fn count(router: &FleetRouter, presence: Presence) -> usize {
+pub(crate) fn count(router: &FleetRouter, presence: Presence) -> usize {
     router.local().common.census.devices(presence)
 }
 
 /// How many actors of this node are awake.
-fn awake(router: &FleetRouter) -> usize {
+pub(crate) fn awake(router: &FleetRouter) -> usize {
     router.local().common.awake.taken()
 }
 
-fn device(id: &str) -> DeviceId {
+pub(crate) fn device(id: &str) -> DeviceId {
     DeviceId::parse(id).expect("device id")
 }
 
-fn client(id: &str) -> ClientId {
+pub(crate) fn client(id: &str) -> ClientId {
     ClientId::parse(id).expect("client id")
 }
 
-fn request(verb: Verb, body: &str) -> Request {
+pub(crate) fn request(verb: Verb, body: &str) -> Request {
     Request {
         shadow: ShadowKind::Classic,
         verb,
@@ -286,7 +283,7 @@ fn request(verb: Verb, body: &str) -> Request {
     }
 }
 
-fn named(name: &str, verb: Verb, body: &str) -> Request {
+pub(crate) fn named(name: &str, verb: Verb, body: &str) -> Request {
     let name = ShadowName::parse(name).expect("shadow name");
     Request {
         shadow: ShadowKind::Named(name),
@@ -294,7 +291,7 @@ fn named(name: &str, verb: Verb, body: &str) -> Request {
     }
 }
 
-fn version(reply: &Reply) -> u64 {
+pub(crate) fn version(reply: &Reply) -> u64 {
     match reply {
         Reply::Accepted(body) => {
             let body: Value = serde_json::from_slice(body).expect("JSON");
@@ -304,7 +301,7 @@ fn version(reply: &Reply) -> u64 {
     }
 }
 
-fn hello(will: Option<Will>) -> Connect {
+pub(crate) fn hello(will: Option<Will>) -> Connect {
     Connect {
         kind: Kind::Device,
         protocol: 5,
@@ -320,7 +317,7 @@ fn hello(will: Option<Will>) -> Connect {
     }
 }
 
-fn will(topic: &str, delay: u32) -> Will {
+pub(crate) fn will(topic: &str, delay: u32) -> Will {
     let message = Message::from_cluster(
         topic.to_owned(),
         Bytes::from_static(b"\"gone\""),
@@ -336,12 +333,12 @@ fn will(topic: &str, delay: u32) -> Will {
 
 /// What must not happen has its time to happen: a timer that is due by the clock of a test fires within a turn or two of
 /// the runtime. This is time and not a state, because nothing tells that nothing happened.
-async fn a_while() {
+pub(crate) async fn a_while() {
     tokio::time::sleep(Duration::from_millis(30)).await;
 }
 
 /// Waits until something holds.
-async fn eventually(why: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn eventually(why: &str, mut holds: impl FnMut() -> bool) {
     let until = tokio::time::Instant::now() + PATIENCE;
     while !holds() {
         assert!(

@@ -13,7 +13,7 @@ use umbel_core::{
     ids::ShardId,
 };
 use umbel_storage::{
-    ledger::Ledger,
+    ledger::Ledger as _,
     memory::MemoryLedger,
     table::{Table, Write},
 };

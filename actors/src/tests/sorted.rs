@@ -2,16 +2,17 @@
 
 use umbel_core::{ids::ShardId, index::Sort, query::Query};
 
-use super::wire::hex;
+use super::wire_format::hex;
 use crate::{
     Filter, SortedPage,
-    remote::{Answer, Verb, sorted::SortedRequest},
+    rpc::{FleetRequest, FleetResponse},
+    search::rpc::ListSortedDevices,
 };
 
 #[test]
 fn sort_messages_keep_their_bytes() {
     let sort = |text: &str| text.parse::<Sort>().unwrap();
-    let request = Verb::Sorted(Box::new(SortedRequest {
+    let request = FleetRequest::Sorted(Box::new(ListSortedDevices {
         shards: vec![ShardId(4)],
         filter: Filter::default(),
         query: Query::parse("id:d").ok(),
@@ -23,7 +24,7 @@ fn sort_messages_keep_their_bytes() {
         hex(&request),
         "240104000000000000010469643a6403010101010173016407"
     );
-    let page = Answer::Sorted(Box::new(SortedPage {
+    let page = FleetResponse::Sorted(Box::new(SortedPage {
         devices: Vec::new(),
         next: sort("since").parse_cursor("since d 5"),
     }));

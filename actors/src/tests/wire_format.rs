@@ -19,9 +19,22 @@ use super::{client, device, hello, request, will};
 use crate::{
     ByPresence, ConfigurationProgress, Counts, EditError, EntryPage, Filter, NamedPage, Page,
     Quarantined, Refused,
-    remote::{
-        Answer, Call, Count, Digest, Edit, Find, Hold, Look, Opening, Over, RequestId, Resync,
-        Resynced, Summary, Verb,
+    audit::rpc::{AppendAudit, ListAudit},
+    configurations::rpc::GetConfigurationProgress,
+    fleet::rpc::{
+        Edit, EditDevice, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall, Unquarantine,
+    },
+    gateway::{
+        digest::Digest,
+        rpc::{
+            CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, Hold,
+            MarkConnectionLost, OpenSession, Over, RecordActivity, RecordClientError,
+            RecordDisconnects, Resync, Resynced, ReviewConnects,
+        },
+    },
+    rpc::{Call, FleetRequest, FleetResponse, RequestId},
+    search::rpc::{
+        CountAtSites, CountClients, CountDevices, ListDevices, ListQuarantined, QueryDevices,
     },
 };
 
@@ -36,7 +49,7 @@ fn call() -> Call {
     Call { id, again: true }
 }
 
-pub(super) fn entry() -> audit::Entry {
+pub(crate) fn entry() -> audit::Entry {
     audit::Entry {
         stamp: audit::Stamp {
             at: Timestamp::from_millis(5),
@@ -68,44 +81,44 @@ fn end() -> Disconnect {
 }
 
 /// Of clients and devices.
-fn verbs() -> Vec<Verb> {
+fn verbs() -> Vec<FleetRequest> {
     let (shard, client, device) = (ShardId(4), client("c"), device("d"));
     vec![
-        Verb::Connect(Box::new(Opening {
+        FleetRequest::Connect(Box::new(OpenSession {
             call: call(),
             client: client.clone(),
             connect: hello(Some(will("w", 1))),
             ended: Some(end()),
         })),
-        Verb::Ended {
+        FleetRequest::Disconnects(RecordDisconnects {
             shard,
             ends: vec![(client.clone(), end())],
-        },
-        Verb::Lost {
+        }),
+        FleetRequest::ConnectionLost(MarkConnectionLost {
             client: client.clone(),
             epoch: EPOCH,
-        },
-        Verb::Shadow {
+        }),
+        FleetRequest::Shadow(ShadowCall {
             call: call(),
             device: device.clone(),
             request: request(ShadowVerb::Update, "{}"),
-        },
-        Verb::Glance {
+        }),
+        FleetRequest::StaleRead(ReadStaleShadow {
             device: device.clone(),
             request: request(ShadowVerb::Get, ""),
-        },
-        Verb::Edit {
+        }),
+        FleetRequest::Edit(EditDevice {
             call: call(),
             device: device.clone(),
             edit: Edit::Delete { if_match: Some(1) },
-        },
-        Verb::Client { client },
-        Verb::Named {
+        }),
+        FleetRequest::Client(GetClient { client }),
+        FleetRequest::NamedShadows(ListNamedShadows {
             device: device.clone(),
             after: None,
             limit: 9,
-        },
-        Verb::Devices {
+        }),
+        FleetRequest::Devices(ListDevices {
             shards: vec![shard],
             filter: Filter {
                 presences: vec![Presence::Stale],
@@ -113,27 +126,27 @@ fn verbs() -> Vec<Verb> {
             },
             after: Some(device),
             limit: 9,
-        },
+        }),
     ]
 }
 
 /// Of nodes, gateways and operators.
-fn more_verbs() -> Vec<Verb> {
+fn more_verbs() -> Vec<FleetRequest> {
     let (shard, client) = (ShardId(4), client("c"));
     vec![
-        Verb::Counts {
+        FleetRequest::ClientCounts(CountClients {
             shards: vec![shard],
-        },
-        Verb::Quarantined {
+        }),
+        FleetRequest::Quarantined(ListQuarantined {
             shards: vec![shard],
-        },
-        Verb::Release {
+        }),
+        FleetRequest::Unquarantine(Unquarantine {
             client: client.clone(),
-        },
-        Verb::Touched {
+        }),
+        FleetRequest::Activity(RecordActivity {
             clients: vec![(client.clone(), 300)],
-        },
-        Verb::Resync(Box::new(Resync {
+        }),
+        FleetRequest::Resync(Box::new(Resync {
             shard,
             term: Term(5),
             boot: 2,
@@ -144,22 +157,22 @@ fn more_verbs() -> Vec<Verb> {
             opening: vec![client.clone()],
             ended: Vec::new(),
         })),
-        Verb::Holds {
+        FleetRequest::ConnectionState(GetConnectionState {
             client: client.clone(),
             epoch: EPOCH,
-        },
-        Verb::Review {
+        }),
+        FleetRequest::ReviewConnects(ReviewConnects {
             shard,
             clients: vec![client.clone()],
-        },
-        Verb::Wills {
+        }),
+        FleetRequest::Wills(FindPublishedWills {
             wills: vec![(client.clone(), EPOCH)],
-        },
-        Verb::Failed {
+        }),
+        FleetRequest::ClientError(RecordClientError {
             client: client.clone(),
             message: "m".to_owned(),
-        },
-        Verb::Find(Box::new(Find {
+        }),
+        FleetRequest::Query(Box::new(QueryDevices {
             shards: vec![shard],
             filter: Filter {
                 site: Some("s".to_owned()),
@@ -170,11 +183,11 @@ fn more_verbs() -> Vec<Verb> {
             after: None,
             limit: 9,
         })),
-        Verb::AtSites {
+        FleetRequest::SiteCounts(CountAtSites {
             shards: vec![shard],
             sites: vec!["s".to_owned()],
-        },
-        Verb::Shadow {
+        }),
+        FleetRequest::Shadow(ShadowCall {
             call: call(),
             device: device("d"),
             request: Request {
@@ -184,19 +197,19 @@ fn more_verbs() -> Vec<Verb> {
                 },
                 ..request(ShadowVerb::Update, "{}")
             },
-        },
+        }),
     ]
 }
 
 /// Of the audit log, and of configurations.
-fn audit_verbs() -> Vec<Verb> {
+fn audit_verbs() -> Vec<FleetRequest> {
     let shard = ShardId(4);
     vec![
-        Verb::Note {
+        FleetRequest::AppendAudit(AppendAudit {
             shard,
             entries: vec![entry()],
-        },
-        Verb::Entries(Box::new(Look {
+        }),
+        FleetRequest::ListAudit(Box::new(ListAudit {
             shards: vec![shard],
             filter: audit::Filter {
                 by: Some("anna".to_owned()),
@@ -206,15 +219,15 @@ fn audit_verbs() -> Vec<Verb> {
             before: Some(entry().stamp),
             limit: 9,
         })),
-        Verb::Configured {
+        FleetRequest::Configurations(GetConfigurationProgress {
             shards: vec![shard],
-        },
+        }),
     ]
 }
 
 /// Of numbers of devices.
-fn counting_verbs() -> Vec<Verb> {
-    vec![Verb::Count(Box::new(Count {
+fn counting_verbs() -> Vec<FleetRequest> {
+    vec![FleetRequest::DeviceCounts(Box::new(CountDevices {
         shards: vec![ShardId(4)],
         filter: Filter::default(),
         query: Query::parse("id:d").ok(),
@@ -223,48 +236,46 @@ fn counting_verbs() -> Vec<Verb> {
 }
 
 #[expect(clippy::too_many_lines, reason = "one of each")]
-fn answers() -> Vec<Answer> {
+fn answers() -> Vec<FleetResponse> {
     let client = client("c");
     vec![
-        Answer::NotOwner {
-            hint: Some(Owner {
-                node: NodeId(1),
-                term: Term(5),
-            }),
-        },
-        Answer::Refused(Refused::Unavailable),
-        Answer::Done,
-        Answer::Opened(Opened {
+        FleetResponse::NotOwner(Some(Owner {
+            node: NodeId(1),
+            term: Term(5),
+        })),
+        FleetResponse::Refused(Refused::Unavailable),
+        FleetResponse::Done(()),
+        FleetResponse::Opened(Opened {
             epoch: EPOCH,
             session_present: true,
             taken_over: None,
         }),
-        Answer::Recorded(vec![client.clone()]),
-        Answer::Shadow(Reply::Accepted(Bytes::from_static(b"{}"))),
-        Answer::NotEdited(EditError::PreconditionFailed { revision: 2 }),
-        Answer::Client(None),
-        Answer::Named(NamedPage {
+        FleetResponse::Recorded(vec![client.clone()]),
+        FleetResponse::Shadow(Reply::Accepted(Bytes::from_static(b"{}"))),
+        FleetResponse::NotEdited(EditError::PreconditionFailed { revision: 2 }),
+        FleetResponse::Client(None),
+        FleetResponse::NamedShadows(NamedPage {
             names: Vec::new(),
             next: None,
         }),
-        Answer::Devices(Page {
+        FleetResponse::Devices(Page {
             devices: Vec::new(),
             next: Some(device("d")),
         }),
-        Answer::Counts(Counts {
+        FleetResponse::ClientCounts(Counts {
             devices: ByPresence::default(),
             apps: ByPresence::default(),
             awake: 3,
             quarantined: 1,
         }),
-        Answer::Quarantined(vec![Quarantined {
+        FleetResponse::Quarantined(vec![Quarantined {
             device: client.clone(),
             since: Timestamp::from_millis(1),
             failures: 5,
             message: "m".to_owned(),
         }]),
-        Answer::Released(true),
-        Answer::Resynced(Resynced {
+        FleetResponse::Released(true),
+        FleetResponse::Resynced(Resynced {
             over: vec![Over {
                 client: client.clone(),
                 epoch: EPOCH,
@@ -273,21 +284,21 @@ fn answers() -> Vec<Answer> {
             recorded: Vec::new(),
             is_incomplete: true,
         }),
-        Answer::Held(Hold::Ended(end())),
-        Answer::Wills(vec![(client, EPOCH)]),
-        Answer::AtSites(vec![3, 0]),
-        Answer::Refused(Refused::Superseded),
-        Answer::Entries(EntryPage {
+        FleetResponse::ConnectionState(Hold::Ended(end())),
+        FleetResponse::Wills(vec![(client, EPOCH)]),
+        FleetResponse::SiteCounts(vec![3, 0]),
+        FleetResponse::Refused(Refused::Superseded),
+        FleetResponse::Audit(EntryPage {
             entries: Vec::new(),
             next: Some(entry().stamp),
         }),
-        Answer::Counted(Box::new(Tally {
+        FleetResponse::DeviceCounts(Box::new(Tally {
             count: 3,
             without: 1,
             values: [("hq".to_owned(), 2)].into(),
             others: 0,
         })),
-        Answer::Configured(ConfigurationProgress {
+        FleetResponse::Configurations(ConfigurationProgress {
             following: 1,
             waiting: 2,
             left_alone: 3,
@@ -298,7 +309,7 @@ fn answers() -> Vec<Answer> {
     ]
 }
 
-pub(super) fn hex(message: &impl serde::Serialize) -> String {
+pub(crate) fn hex(message: &impl serde::Serialize) -> String {
     let bytes = codec::encode(1, message).expect("encodes");
     bytes.iter().skip(1).fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("text");
@@ -322,7 +333,7 @@ fn answers_between_nodes_keep_their_bytes() {
 
 #[test]
 fn a_summary_keeps_its_bytes_and_its_digest() {
-    let summary = Verb::Summary(Box::new(Summary {
+    let summary = FleetRequest::Digest(Box::new(CompareDigest {
         shard: ShardId(4),
         term: Term(5),
         boot: 2,
@@ -330,7 +341,10 @@ fn a_summary_keeps_its_bytes_and_its_digest() {
         unsettled: vec![client("e")],
     }));
     assert_eq!(hex(&summary), "23040502fd6b933cef8bdd051a010165");
-    assert_eq!(hex(&Answer::Agrees(true)), "2001");
+    assert_eq!(
+        hex(&FleetResponse::DigestMatches(DigestMatches(true))),
+        "2001"
+    );
 }
 
 const VERBS: [&str; 25] = [

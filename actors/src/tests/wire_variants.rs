@@ -12,16 +12,25 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{client, device, wire::hex};
+use super::{client, device, wire_format::hex};
 use crate::{
     DeviceView,
-    remote::{Answer, Edit, Verb},
+    certificates::rpc::CertificateResponse,
+    controllers::rpc::{ControllerRequest, ControllerResponse, ReadRecords, ScanGroups},
+    events::rpc::{CountEvents, EventRequest, EventResponse},
+    fleet::rpc::Edit,
+    heartbeats::rpc::{GetLastHeartbeat, HeartbeatRequest, HeartbeatResponse},
+    lists::rpc::ListOperation,
+    rollouts::rpc::RolloutResponse,
+    rpc::{FleetRequest, FleetResponse},
+    sites::rpc::{Job, Party, RunDeviceJob, SiteRequest, SiteResponse},
+    streams::rpc::{GetStreamStatuses, StreamRequest, StreamResponse},
 };
 
 #[test]
 fn remaining_requests_keep_their_bytes() {
     let shard = ShardId(4);
-    let party = crate::remote::site_sync::Party {
+    let party = Party {
         site: "s".to_owned(),
         end: End::Cloud,
     };
@@ -32,35 +41,40 @@ fn remaining_requests_keep_their_bytes() {
             patch: patch(),
             if_match: Some(1),
         }),
-        hex(&Verb::Controllers(Box::new(
-            crate::remote::controllers::Ask::Read(vec![shard], vec![Key::Sensor(1)]),
+        hex(&FleetRequest::Controllers(Box::new(
+            ControllerRequest::Read(ReadRecords {
+                shards: vec![shard],
+                keys: vec![Key::Sensor(1)],
+            }),
         ))),
-        hex(&crate::remote::controllers::Ask::Scan {
+        hex(&ControllerRequest::Scan(ScanGroups {
             shard,
             table: Table::DeviceTypes,
             after: Some(1),
             limit: 9,
-        }),
-        hex(&Verb::Heartbeats(Box::new(
-            crate::remote::heartbeats::Ask::Last(device("d")),
+        })),
+        hex(&FleetRequest::Heartbeats(Box::new(
+            HeartbeatRequest::GetLast(GetLastHeartbeat {
+                device: device("d"),
+            }),
         ))),
-        hex(&Verb::Reports(Box::new(
-            crate::remote::reports::Ask::Statuses,
-        ))),
-        hex(&Verb::Events(Box::new(crate::remote::events::Ask::Counts(
-            vec![shard],
-            Vec::new(),
-            Timestamp::from_millis(5),
+        hex(&FleetRequest::Streams(Box::new(StreamRequest::Statuses(
+            GetStreamStatuses,
         )))),
-        hex(&Verb::Sites(Box::new(
-            crate::remote::site_sync::Ask::Device(
-                device("d"),
-                crate::remote::site_sync::Job::IsLeaving(party),
-            ),
-        ))),
-        hex(&crate::remote::list_sync::Request::Sync(
-            [("a".to_owned(), None)].into(),
-        )),
+        hex(&FleetRequest::Events(Box::new(EventRequest::Count(
+            CountEvents {
+                shards: vec![shard],
+                devices: Vec::new(),
+                since: Timestamp::from_millis(5),
+            },
+        )))),
+        hex(&FleetRequest::Sites(Box::new(SiteRequest::DeviceJob(
+            RunDeviceJob {
+                device: device("d"),
+                job: Job::IsLeaving(party),
+            },
+        )))),
+        hex(&ListOperation::Sync([("a".to_owned(), None)].into())),
     ];
     assert_eq!(
         encoded,
@@ -87,28 +101,26 @@ fn remaining_responses_keep_their_bytes() {
         flapping: true,
     };
     let encoded = [
-        hex(&Answer::Edited(Box::new(view))),
-        hex(&crate::remote::certificates::Told::Followed),
-        hex(&Answer::Controllers(Box::new(
-            crate::remote::controllers::Told::Written(true),
+        hex(&FleetResponse::Edited(Box::new(view))),
+        hex(&CertificateResponse::AssignedWithSites),
+        hex(&FleetResponse::Controllers(Box::new(
+            ControllerResponse::Written(true),
         ))),
-        hex(&crate::remote::controllers::Told::Groups(Vec::new())),
-        hex(&crate::remote::executions::Told::Released),
-        hex(&crate::remote::executions::Told::Progress(vec![(
+        hex(&ControllerResponse::Groups(Vec::new())),
+        hex(&RolloutResponse::Released(())),
+        hex(&RolloutResponse::Progress(vec![(
             3,
             ShardId(4),
             Progress::default(),
         )])),
-        hex(&Answer::Heartbeats(Box::new(
-            crate::remote::heartbeats::Told::Announced,
+        hex(&FleetResponse::Heartbeats(Box::new(
+            HeartbeatResponse::Announced(()),
         ))),
-        hex(&Answer::Reports(Box::new(
-            crate::remote::reports::Told::TakenBut(Vec::new()),
+        hex(&FleetResponse::Streams(Box::new(
+            StreamResponse::RejectedShards(Vec::new()),
         ))),
-        hex(&Answer::Events(Box::new(crate::remote::events::Told::Done))),
-        hex(&Answer::Sites(Box::new(
-            crate::remote::site_sync::Told::Done(true),
-        ))),
+        hex(&FleetResponse::Events(Box::new(EventResponse::Done(())))),
+        hex(&FleetResponse::Sites(Box::new(SiteResponse::Done(true)))),
     ];
     assert_eq!(
         encoded,

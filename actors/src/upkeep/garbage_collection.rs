@@ -21,6 +21,7 @@ use crate::{
     model::Refused,
     records,
     shard::{Shard, common::Common},
+    tasks::{Next, Task, TaskHandle},
 };
 
 /// Rows read in a turn. Four turns a second make 256, a few hundred microseconds of work.
@@ -44,16 +45,21 @@ pub(crate) struct Sweeper {
 
 impl Sweeper {
     /// Begins its first round a while after the start, when there is more to do.
-    pub(crate) fn new(now: Tick) -> Self {
-        Self {
+    pub(super) fn spawn(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> TaskHandle {
+        let mut sweeper = Self {
             waiting: VecDeque::new(),
             place: None,
-            next_round: now + ROUND_EVERY,
-        }
+            next_round: common.clock.tick() + ROUND_EVERY,
+        };
+        let task = Task::new("garbage_collection").every(common.config.tick);
+        task.spawn_fn(move || {
+            sweeper.turn(&common, &shards);
+            Next::Scheduled
+        })
     }
 
     /// One turn, within its budget.
-    pub(crate) fn turn(&mut self, common: &Common, shards: &[Arc<Shard>]) {
+    fn turn(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let now = common.clock.tick();
         if self.place.is_none() && now >= self.next_round {
             self.next_round = now + ROUND_EVERY;
@@ -203,7 +209,7 @@ fn expired_shadow(
     let shadow = shard.rows().decode_shadow(value)?;
     if shadow.document.is_some() {
         // A shadow may be older than the record of its device.
-        return super::reindex::outdated(shard, key);
+        return crate::search::reindex::outdated(shard, key);
     }
     if now.since(shadow.updated_at) < TOMBSTONE_TTL {
         return Ok(None);

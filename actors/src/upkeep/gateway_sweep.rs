@@ -15,7 +15,7 @@ const LOOKS_MAX: usize = 20_000;
 
 /// One turn: calls the clients of gateways that are gone, and walks on. `budget` is how many actors may be asked by all
 /// shards in this turn.
-pub(super) fn turn(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
+pub(crate) fn turn(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
     let nodes = shard.common.nodes.as_ref();
     let until = now + shard.common.config.resync_within;
     shard.rolls.prolong_linked(nodes, until);

@@ -9,7 +9,7 @@ use umbel_storage::nodes::{Owner, Reach};
 
 use super::{
     gateway_sweep,
-    recover::{self, Recovered},
+    recovery::{self, Recovered},
 };
 use crate::{
     bookkeeping::deduplication,
@@ -65,7 +65,7 @@ impl Recoveries {
     fn begin(&mut self, shard: &Arc<Shard>) {
         if self.under_way.len() < RECOVERING_MAX {
             let of = Arc::clone(shard);
-            let task = self.tasks.spawn(async move { recover::shard(&of).await });
+            let task = self.tasks.spawn(async move { recovery::shard(&of).await });
             self.under_way.insert(task.id(), Arc::clone(shard));
         }
     }
@@ -81,7 +81,7 @@ impl Recoveries {
             Err(why) => {
                 error!(error = %why, "shard recovery failed");
                 if let Some(shard) = self.under_way.remove(&why.id()) {
-                    shard.retry_recovery_at(shard.common.clock.tick() + recover::RETRY);
+                    shard.retry_recovery_at(shard.common.clock.tick() + recovery::RETRY);
                 }
             },
         }
@@ -123,7 +123,7 @@ fn let_go(shard: &Arc<Shard>, now: Tick) {
 }
 
 /// Notes which shards have somebody who serves them, here or elsewhere.
-pub(crate) fn note_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
+pub(super) fn note_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
     let peers = common.nodes.peers();
     let is_there = |owner: Owner| {
         let mut connected = peers.iter().filter(|peer| peer.reach == Reach::Connected);
@@ -137,7 +137,7 @@ pub(crate) fn note_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
 }
 
 /// What the owner of shards has to do now and then.
-pub(crate) fn attend(shards: &[Arc<Shard>], now: Tick) {
+pub(super) fn attend(shards: &[Arc<Shard>], now: Tick) {
     let Some(first) = shards.first() else { return };
     // What clients ask for goes first.
     let mut budget = first.common.in_flight.spare().min(DOUBTS_MAX);

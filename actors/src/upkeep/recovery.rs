@@ -20,20 +20,20 @@ use umbel_storage::{
 
 use crate::{
     bookkeeping::{
-        alarms::Alarm,
         deduplication,
         incarnations::{self, Life, Verdict},
+        timers::Alarm,
         wills::WillId,
     },
     device::adopt,
     model::Refused,
     records,
     shard::{Shard, slot::Slot},
-    site_sync,
+    sites,
 };
 
 /// A shard that could not be recovered is tried again after this.
-pub(super) const RETRY: Duration = Duration::from_secs(5);
+pub(crate) const RETRY: Duration = Duration::from_secs(5);
 /// Before it is looked again whether this node may publish.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Rows read at once.
@@ -101,7 +101,7 @@ async fn try_shard(shard: &Arc<Shard>) -> Result<Recovered, Refused> {
     };
     crash::point("recovery.before");
     let before = shard.begin_recovery(term);
-    let marks = site_sync::rows::marks(shard.rows())?;
+    let marks = sites::rows::marks(shard.rows())?;
     shard.sites.change(|all| *all = marks);
     deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
     let mut recovered = Recovered::default();

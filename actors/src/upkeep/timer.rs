@@ -11,30 +11,33 @@ use tracing::error;
 use umbel_core::{device::Input, ids::ClientId};
 
 use super::{
+    garbage_collection::Sweeper,
     ownership::{self, Recoveries},
-    silence,
-    sweep::Sweeper,
 };
 use crate::{
-    bookkeeping::alarms::Alarm,
+    bookkeeping::timers::Alarm,
     device::Work,
+    heartbeats::timeout,
     metrics::CommandKind,
     shard::{Shard, common::Common},
+    tasks::TaskHandle,
 };
 
 /// The ticking task.
 pub(crate) struct Clockwork {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
+    sweeper: TaskHandle,
 }
 
 impl Clockwork {
     pub(crate) fn start(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> Self {
+        let sweeper = Sweeper::spawn(Arc::clone(&common), Arc::clone(&shards));
         let (stop, mut stopped) = watch::channel(false);
         let task = tokio::spawn(async move {
             let mut ticks = interval(common.config.tick);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut sweeper = Sweeper::new(common.clock.tick());
+
             let mut recoveries = Recoveries::default();
             let mut moved = common.nodes.changes();
             while !*stopped.borrow() {
@@ -43,7 +46,6 @@ impl Clockwork {
                         recoveries.follow(&common, &shards);
                         recoveries.tell();
                         turn(&common, &shards);
-                        sweeper.turn(&common, &shards);
                     },
                     // An owner is there for its devices at once, not at the next tick.
                     Ok(()) = moved.changed() => recoveries.follow(&common, &shards),
@@ -52,11 +54,16 @@ impl Clockwork {
                 }
             }
         });
-        Self { stop, task }
+        Self {
+            stop,
+            task,
+            sweeper,
+        }
     }
 
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
+        self.sweeper.shutdown().await;
         if let Err(why) = self.task.await {
             error!(error = %why, "the timer task failed");
         }
@@ -87,7 +94,7 @@ fn turn(common: &Arc<Common>, shards: &[Arc<Shard>]) {
 fn ring(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
     if alarm == Alarm::Silence {
         let slot = shard.find(device);
-        if !slot.is_some_and(|slot| silence::is_over(shard, &slot)) {
+        if !slot.is_some_and(|slot| timeout::is_over(shard, &slot)) {
             return;
         }
     }

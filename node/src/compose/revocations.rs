@@ -63,12 +63,7 @@ pub(super) fn look_after(
         let noting = certificates::note_all(&desk, &access);
         let tidying = certificates::tidy(&desk, &access);
         let recording = certificates::record_all(&desk, &access);
-        tokio::join!(
-            noting,
-            tidying,
-            recording,
-            desk.router.look_after_certificates()
-        );
+        let _expiry = desk.router.spawn_certificate_expiry(); tokio::join!(noting, tidying, recording);
     }))
 }
 

@@ -7,10 +7,12 @@ use umbel_core::{
 use umbel_storage::table::Write;
 
 use crate::{
-    device::{decide::Turn, hot::Hot},
+    device::{cache::Hot, decide::Turn},
     model::Refused,
-    remote::site_sync::{Incoming, Party},
-    site_sync::rows::Changes,
+    sites::{
+        rows::Changes,
+        rpc::{Incoming, Party},
+    },
 };
 
 impl Turn<'_> {

@@ -2,13 +2,12 @@
 
 use umbel_core::ids::NodeId;
 
-use super::{
-    super::{client, hello},
-    net::{Net, shard},
-};
+use super::net::{Net, shard};
 use crate::{
     bookkeeping::incarnations::Life,
-    remote::{Answer, Resync, Verb},
+    gateway::rpc::Resync,
+    rpc::{FleetRequest, FleetResponse},
+    tests::{client, hello},
     upkeep::gateway_sweep::have_all_answered,
 };
 
@@ -53,11 +52,11 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
             opening: Vec::new(),
             ended: Vec::new(),
         };
-        owner.serve(GATEWAY.node, Verb::Resync(Box::new(part)))
+        owner.serve(GATEWAY.node, FleetRequest::Resync(Box::new(part)))
     };
-    assert!(matches!(holds(older).await, Answer::Resynced(said) if said.over.len() == 1));
+    assert!(matches!(holds(older).await, FleetResponse::Resynced(said) if said.over.len() == 1));
     net.ledger.set_damaged(shard("d"), true);
-    assert!(matches!(holds(epoch).await, Answer::Resynced(said) if said.over.is_empty()));
+    assert!(matches!(holds(epoch).await, FleetResponse::Resynced(said) if said.over.is_empty()));
 }
 
 #[tokio::test]

@@ -12,13 +12,15 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Reach;
 
-use super::{
-    super::{a_while, client, count, eventually, hello},
-    net::{Fate, Net, shard},
-};
+use super::net::{Fate, Net, shard};
 use crate::{
+    gateway::{
+        digest::Digest,
+        rpc::{CompareDigest, DigestMatches},
+    },
     ports::Clock as _,
-    remote::{Answer, Digest, Summary, Verb},
+    rpc::{FleetRequest, FleetResponse},
+    tests::{a_while, client, count, eventually, hello},
 };
 
 /// Three clients of one shard: the first two at node 1, the last at node 2. Node 3 owns it, and nobody compares unasked.
@@ -42,7 +44,7 @@ async fn agrees(net: &Net, open: &[(String, SessionEpoch)], unsettled: &[&str]) 
     let owner = net.router(net.owner(shard("d")).expect("owned"));
     let of = owner.local().numbered(shard("d")).expect("a shard");
     let open = open.iter();
-    let summary = Summary {
+    let summary = CompareDigest {
         shard: of.id,
         term: of.term().expect("served"),
         boot: 1,
@@ -51,8 +53,8 @@ async fn agrees(net: &Net, open: &[(String, SessionEpoch)], unsettled: &[&str]) 
             .sum(),
         unsettled: unsettled.iter().map(|id| client(id)).collect(),
     };
-    let answer = owner.serve(NodeId(1), Verb::Summary(Box::new(summary)));
-    answer.await == Answer::Agrees(true)
+    let answer = owner.serve(NodeId(1), FleetRequest::Digest(Box::new(summary)));
+    answer.await == FleetResponse::DigestMatches(DigestMatches(true))
 }
 
 #[tokio::test]

@@ -9,21 +9,19 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Reach;
 
-use super::{
-    super::{client, eventually, hello, will},
-    net::{Net, SHARDS},
-};
+use super::net::{Net, SHARDS};
+use crate::tests::{client, eventually, hello, will};
 
 const NODES: u64 = 3;
 const CLIENTS: u64 = 8;
 const STEPS: u64 = 60;
 
 /// Numbers that a seed gives.
-pub(super) struct Dice(pub(super) u64);
+pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
     /// Splitmix64.
-    pub(super) fn throw(&mut self, sides: u64) -> u64 {
+    pub(crate) fn throw(&mut self, sides: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -21,6 +21,7 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use umbel_core::backoff::{Backoff, Jitter};
 
 use super::{
     coalescing::{Coalescing, GATHER},
@@ -40,10 +41,12 @@ use crate::{
     },
 };
 
-/// First pause after accept failed; doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Longest pause after accept failed.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Pauses after `accept` fails.
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(10),
+    max: Duration::from_secs(1),
+    jitter: Jitter::None,
+};
 
 /// Stands for clients whose address was not looked at, or is not known.
 const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -97,7 +100,7 @@ impl<G: Admission> Loop<G> {
     /// Accepts until stopped.
     pub(super) async fn run(self, listener: TcpListener) {
         let mut reserve = Reserve::new();
-        let mut pause = PAUSE_MIN;
+        let mut failures = 0;
         let mut coalescing = Coalescing::new(Instant::now());
         loop {
             let accepted = tokio::select! {
@@ -107,7 +110,7 @@ impl<G: Admission> Loop<G> {
             };
             match accepted {
                 Ok((stream, address)) => {
-                    pause = PAUSE_MIN;
+                    failures = 0;
                     coalescing.accepted();
                     self.admit(stream, address);
                 },
@@ -126,9 +129,9 @@ impl<G: Admission> Loop<G> {
                     // The error stays until files are free again: without a pause this would spin.
                     tokio::select! {
                         () = self.stop.cancelled() => return,
-                        () = sleep(pause) => {},
+                        () = sleep(BACKOFF.delay(failures, 0)) => {},
                     }
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    failures += 1;
                 },
             }
         }

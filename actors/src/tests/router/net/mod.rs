@@ -28,21 +28,21 @@ use umbel_storage::{
 };
 
 use self::ports::{Broker, View, Wire};
-use super::super::{ManualClock, TIMING, client, eventually, quick};
 use crate::{
     Config, DeviceView, FleetRouter, LocalFleet, Refused, Rounds, Running,
     ports::{BoxFuture, Clock, EvictReason, Outbox, Peers},
-    remote::{Answer, Verb},
+    rpc::{FleetRequest, FleetResponse},
+    tests::{ManualClock, TIMING, client, eventually, quick},
 };
 
-pub(super) const SHARDS: u16 = 4;
+pub(crate) const SHARDS: u16 = 4;
 
 /// Which question's answer is lost, and what happens instead.
 type Loss = (&'static str, Box<dyn FnOnce() + Send>);
 
 /// What becomes of a question on its way.
 #[derive(Clone)]
-pub(super) enum Fate {
+pub(crate) enum Fate {
     Passes,
     /// It never arrives.
     Unsent,
@@ -58,14 +58,14 @@ type Fates = Box<dyn FnMut(&'static str) -> Fate + Send>;
 type Publishing = Box<dyn FnMut(&str) -> BoxFuture<'static, ()> + Send>;
 
 /// What all nodes share.
-pub(super) struct Net {
-    pub(super) ledger: MemoryLedger,
-    pub(super) clock: Arc<ManualClock>,
+pub(crate) struct Net {
+    pub(crate) ledger: MemoryLedger,
+    pub(crate) clock: Arc<ManualClock>,
     owners: Mutex<BTreeMap<ShardId, Owner>>,
     /// Never repeats, also over shards.
     terms: AtomicU64,
     /// Owners lead, and have no lease.
-    pub(super) is_lapsed: AtomicBool,
+    pub(crate) is_lapsed: AtomicBool,
     sites: Mutex<BTreeMap<NodeId, Arc<Site>>>,
     /// Directions in which nothing passes.
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
@@ -77,31 +77,31 @@ pub(super) struct Net {
     slow: Mutex<Option<ShardId>>,
     /// How many more commits are taken before one is refused.
     taken: Mutex<Option<u32>>,
-    pub(super) asked: Mutex<Vec<(NodeId, NodeId, &'static str)>>,
-    pub(super) published: Mutex<Vec<(NodeId, String, Value)>>,
-    pub(super) config: Config,
+    pub(crate) asked: Mutex<Vec<(NodeId, NodeId, &'static str)>>,
+    pub(crate) published: Mutex<Vec<(NodeId, String, Value)>>,
+    pub(crate) config: Config,
 }
 
 /// One node, in one life.
-pub(super) struct Site {
-    pub(super) me: NodeId,
-    pub(super) boot: u64,
-    pub(super) nodes: Arc<MemoryNodes>,
-    pub(super) router: FleetRouter,
+pub(crate) struct Site {
+    pub(crate) me: NodeId,
+    pub(crate) boot: u64,
+    pub(crate) nodes: Arc<MemoryNodes>,
+    pub(crate) router: FleetRouter,
     alive: watch::Sender<bool>,
     running: Mutex<Option<(Rounds, Running)>>,
     /// Connections, as a broker would hold them.
-    pub(super) open: Mutex<BTreeMap<ClientId, SessionEpoch>>,
-    pub(super) evicted: Mutex<Vec<(ClientId, SessionEpoch, EvictReason)>>,
+    pub(crate) open: Mutex<BTreeMap<ClientId, SessionEpoch>>,
+    pub(crate) evicted: Mutex<Vec<(ClientId, SessionEpoch, EvictReason)>>,
 }
 
 impl Net {
     /// Nodes 1 to `count`; every shard belongs to the last.
-    pub(super) async fn new(count: u64) -> Arc<Self> {
+    pub(crate) async fn new(count: u64) -> Arc<Self> {
         Self::with(count, quick()).await
     }
 
-    pub(super) async fn with(count: u64, config: Config) -> Arc<Self> {
+    pub(crate) async fn with(count: u64, config: Config) -> Arc<Self> {
         let net = Arc::new(Self {
             ledger: MemoryLedger::new(SHARDS),
             clock: Arc::default(),
@@ -135,7 +135,7 @@ impl Net {
     }
 
     /// A node begins a life.
-    pub(super) async fn start(self: &Arc<Self>, node: u64, boot: u64) {
+    pub(crate) async fn start(self: &Arc<Self>, node: u64, boot: u64) {
         let me = NodeId(node);
         let nodes = Arc::new(MemoryNodes::new(me, Boot(boot)));
         for (shard, owner) in self.owners.lock().iter() {
@@ -186,16 +186,16 @@ impl Net {
         site.router.local().recover().await;
     }
 
-    pub(super) fn site(&self, node: u64) -> Arc<Site> {
+    pub(crate) fn site(&self, node: u64) -> Arc<Site> {
         Arc::clone(self.sites.lock().get(&NodeId(node)).expect("alive"))
     }
 
-    pub(super) fn router(&self, node: u64) -> FleetRouter {
+    pub(crate) fn router(&self, node: u64) -> FleetRouter {
         self.site(node).router.clone()
     }
 
     /// A node dies. The others see its link break at once; [`Self::gone`] confirms it.
-    pub(super) fn kill(&self, node: u64) -> Arc<Site> {
+    pub(crate) fn kill(&self, node: u64) -> Arc<Site> {
         let site = self.sites.lock().remove(&NodeId(node)).expect("alive");
         site.alive.send_replace(false);
         let running = site.running.lock().take();
@@ -215,14 +215,14 @@ impl Net {
     }
 
     /// Everybody takes a node for gone.
-    pub(super) fn gone(&self, site: &Site) {
+    pub(crate) fn gone(&self, site: &Site) {
         for other in self.sites.lock().values() {
             other.nodes.set_peer(peer(site.me, site.boot, Reach::Gone));
         }
     }
 
     /// One node sees another in this state from now on.
-    pub(super) fn sees(&self, node: u64, other: u64, reach: Reach) {
+    pub(crate) fn sees(&self, node: u64, other: u64, reach: Reach) {
         let boot = self
             .sites
             .lock()
@@ -234,7 +234,7 @@ impl Net {
     }
 
     /// From now on nothing passes in this direction, or everything again.
-    pub(super) fn cut(&self, from: u64, to: u64, is_cut: bool) {
+    pub(crate) fn cut(&self, from: u64, to: u64, is_cut: bool) {
         let way = (NodeId(from), NodeId(to));
         if is_cut {
             self.cut.lock().insert(way);
@@ -244,34 +244,34 @@ impl Net {
     }
 
     /// The answer to the next question of this kind is lost, and this happens instead.
-    pub(super) fn lose_next(&self, label: &'static str, then: impl FnOnce() + Send + 'static) {
+    pub(crate) fn lose_next(&self, label: &'static str, then: impl FnOnce() + Send + 'static) {
         *self.lose.lock() = Some((label, Box::new(then)));
     }
 
     /// From now on this says what becomes of each question, by its kind.
-    pub(super) fn fates(&self, fates: impl FnMut(&'static str) -> Fate + Send + 'static) {
+    pub(crate) fn fates(&self, fates: impl FnMut(&'static str) -> Fate + Send + 'static) {
         *self.fates.lock() = Some(Box::new(fates));
     }
 
     /// From now on this happens when a topic is published to.
-    pub(super) fn publishing(
+    pub(crate) fn publishing(
         &self,
         publishing: impl FnMut(&str) -> BoxFuture<'static, ()> + Send + 'static,
     ) {
         *self.publishing.lock() = Some(Box::new(publishing));
     }
 
-    pub(super) fn all_pass(&self) {
+    pub(crate) fn all_pass(&self) {
         *self.fates.lock() = None;
     }
 
     /// From now on who reads the rows of this shard has to wait, or nobody has to.
-    pub(super) fn read_slowly(&self, shard: Option<ShardId>) {
+    pub(crate) fn read_slowly(&self, shard: Option<ShardId>) {
         *self.slow.lock() = shard;
     }
 
     /// So many commits are taken, then one is refused.
-    pub(super) fn refuse_after(&self, commits: u32) {
+    pub(crate) fn refuse_after(&self, commits: u32) {
         *self.taken.lock() = Some(commits);
     }
 
@@ -288,7 +288,7 @@ impl Net {
     }
 
     /// Gives a shard to another node, or to nobody; everybody hears of it.
-    pub(super) fn give(&self, shard: ShardId, node: Option<u64>) {
+    pub(crate) fn give(&self, shard: ShardId, node: Option<u64>) {
         let owner = self.give_quietly(shard, node);
         for site in self.sites.lock().values() {
             site.nodes.set_owner(shard, owner);
@@ -296,7 +296,7 @@ impl Net {
     }
 
     /// Likewise, and nobody hears of it.
-    pub(super) fn give_quietly(&self, shard: ShardId, node: Option<u64>) -> Option<Owner> {
+    pub(crate) fn give_quietly(&self, shard: ShardId, node: Option<u64>) -> Option<Owner> {
         let term = Term(self.terms.fetch_add(2, Ordering::SeqCst) + 2);
         let owner = node.map(|node| Owner {
             node: NodeId(node),
@@ -311,18 +311,18 @@ impl Net {
         owner
     }
 
-    pub(super) fn give_all(&self, node: Option<u64>) {
+    pub(crate) fn give_all(&self, node: Option<u64>) {
         for number in 0..SHARDS {
             self.give(ShardId(number), node);
         }
     }
 
-    pub(super) fn owner(&self, shard: ShardId) -> Option<u64> {
+    pub(crate) fn owner(&self, shard: ShardId) -> Option<u64> {
         self.owners.lock().get(&shard).map(|owner| owner.node.0)
     }
 
     /// Connects a client through a node, as its broker would.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &self,
         node: u64,
         id: &str,
@@ -343,7 +343,7 @@ impl Net {
     }
 
     /// The end of a connection of a node.
-    pub(super) async fn leave(
+    pub(crate) async fn leave(
         &self,
         node: u64,
         id: &str,
@@ -362,19 +362,19 @@ impl Net {
     }
 
     /// What a node's owner says of a client.
-    pub(super) async fn view(&self, node: u64, id: &str) -> Option<DeviceView> {
+    pub(crate) async fn view(&self, node: u64, id: &str) -> Option<DeviceView> {
         self.router(node)
             .client(&client(id))
             .await
             .expect("answered")
     }
 
-    pub(super) async fn presence(&self, node: u64, id: &str) -> Presence {
+    pub(crate) async fn presence(&self, node: u64, id: &str) -> Presence {
         self.view(node, id).await.expect("known").record.presence
     }
 
     /// Waits until a client's presence is this, as asked at a node.
-    pub(super) async fn becomes(&self, node: u64, id: &str, wanted: Presence) {
+    pub(crate) async fn becomes(&self, node: u64, id: &str, wanted: Presence) {
         let until = tokio::time::Instant::now() + super::super::PATIENCE;
         loop {
             let view = self.router(node).client(&client(id)).await;
@@ -391,18 +391,18 @@ impl Net {
     }
 
     /// How often a topic was published to.
-    pub(super) fn count(&self, topic: &str) -> usize {
+    pub(crate) fn count(&self, topic: &str) -> usize {
         let published = self.published.lock();
         published.iter().filter(|said| said.1 == topic).count()
     }
 
-    pub(super) fn asked(&self, label: &str) -> usize {
+    pub(crate) fn asked(&self, label: &str) -> usize {
         let asked = self.asked.lock();
         asked.iter().filter(|asked| asked.2 == label).count()
     }
 
     /// Whether an owner waits for a gateway to say what it holds.
-    pub(super) fn is_calling(&self) -> bool {
+    pub(crate) fn is_calling(&self) -> bool {
         let sites = self.sites.lock().clone();
         sites.values().any(|site| {
             let shards = &site.router.local().shards;
@@ -411,7 +411,7 @@ impl Net {
     }
 
     /// Waits until every node has looked around at the time that it is.
-    pub(super) async fn looked(&self) {
+    pub(crate) async fn looked(&self) {
         let now = self.clock.tick();
         eventually("every node has looked around", || {
             let sites = self.sites.lock().clone();
@@ -424,7 +424,7 @@ impl Net {
     }
 
     /// Waits until every owner serves what it owns.
-    pub(super) async fn settled(&self) {
+    pub(crate) async fn settled(&self) {
         eventually("every shard is served by its owner", || {
             let owners = self.owners.lock().clone();
             let sites = self.sites.lock().clone();
@@ -448,6 +448,6 @@ fn peer(node: NodeId, boot: u64, reach: Reach) -> Peer {
     }
 }
 
-pub(super) fn shard(id: &str) -> ShardId {
+pub(crate) fn shard(id: &str) -> ShardId {
     ShardId::of(id, SHARDS)
 }

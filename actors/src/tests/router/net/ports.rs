@@ -3,10 +3,10 @@
 use super::*;
 
 /// One store, as the node sees it that may write to its own shards only.
-pub(super) struct View {
-    pub(super) me: NodeId,
-    pub(super) net: Arc<Net>,
-    pub(super) alive: watch::Receiver<bool>,
+pub(crate) struct View {
+    pub(crate) me: NodeId,
+    pub(crate) net: Arc<Net>,
+    pub(crate) alive: watch::Receiver<bool>,
 }
 
 impl Ledger for View {
@@ -62,9 +62,9 @@ impl Ledger for View {
 }
 
 /// The way from one node to the others. What passes is encoded and decoded, as on a link.
-pub(super) struct Wire {
-    pub(super) me: NodeId,
-    pub(super) net: Arc<Net>,
+pub(crate) struct Wire {
+    pub(crate) me: NodeId,
+    pub(crate) net: Arc<Net>,
 }
 
 impl Wire {
@@ -80,11 +80,11 @@ impl Peers for Wire {
     fn ask(
         &self,
         node: NodeId,
-        verb: &Verb,
+        request: &FleetRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Answer, PeerError>> {
+    ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
         let (me, net) = (self.me, Arc::clone(&self.net));
-        let label = verb.label();
+        let label = request.label();
         net.asked.lock().push((me, node, label));
         let site = match self.to(node) {
             Ok(site) => site,
@@ -94,13 +94,13 @@ impl Peers for Wire {
         if matches!(fate, Fate::Unsent) {
             return Box::pin(std::future::ready(Err(PeerError::Unknown(node))));
         }
-        let verb = codec::encode(1, verb).expect("encodes");
+        let request = codec::encode(1, request).expect("encodes");
         // As on a link, what was sent is worked on whether somebody waits for it or not.
         let work = tokio::spawn(async move {
-            let verb: Verb = codec::decode(1, &verb).expect("decodes");
+            let request: FleetRequest = codec::decode(1, &request).expect("decodes");
             let mut alive = site.alive.subscribe();
-            let answer = tokio::select! {
-                answer = site.router.serve(me, verb) => answer,
+            let response = tokio::select! {
+                response = site.router.serve(me, request) => response,
                 _ = alive.wait_for(|alive| !*alive) => return Err(PeerError::Unknown(node)),
             };
             let lost = net.lose.lock().take_if(|lose| lose.0 == label);
@@ -114,28 +114,28 @@ impl Peers for Wire {
             if matches!(fate, Fate::Unanswered) || net.cut.lock().contains(&(node, me)) {
                 return Err(PeerError::Unknown(node));
             }
-            let answer = codec::encode(1, &answer).expect("encodes");
-            Ok(codec::decode(1, &answer).expect("decodes"))
+            let response = codec::encode(1, &response).expect("encodes");
+            Ok(codec::decode(1, &response).expect("decodes"))
         });
         Box::pin(async move {
             match tokio::time::timeout(within, work).await {
-                Ok(Ok(answer)) => answer,
+                Ok(Ok(response)) => response,
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(node)),
             }
         })
     }
 
-    fn tell(&self, node: NodeId, verb: &Verb) -> Result<(), PeerError> {
-        drop(self.ask(node, verb, Duration::from_secs(5)));
+    fn tell(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError> {
+        drop(self.ask(node, request, Duration::from_secs(5)));
         self.to(node).map(|_| ())
     }
 }
 
 /// What a broker would do.
-pub(super) struct Broker {
-    pub(super) me: NodeId,
-    pub(super) net: Arc<Net>,
-    pub(super) alive: watch::Receiver<bool>,
+pub(crate) struct Broker {
+    pub(crate) me: NodeId,
+    pub(crate) net: Arc<Net>,
+    pub(crate) alive: watch::Receiver<bool>,
 }
 
 impl Outbox for Broker {

@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{self, MissedTickBehavior};
+use tokio::time::Instant;
+use umbel_actors::tasks::{Next, Task};
 use umbel_core::ids::ShardId;
 use umbel_storage::nodes::{Owner, Peer};
 
@@ -34,30 +35,26 @@ impl Connections {
             return;
         }
         let connections = Weak::clone(&self.this);
-        let mut changes = self.common.nodes.changes();
-        tokio::spawn(async move {
-            let mut seen = Seen::default();
-            let mut tick = time::interval(TICK);
-            tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                let Some(connections) = connections.upgrade() else {
-                    return;
-                };
-                changes.mark_unchanged();
-                connections.sessions.follow_shards();
-                connections.follow_owners(&mut seen);
-                connections.follow_peers(&mut seen);
-                drop(connections);
-                tokio::select! {
-                    news = changes.changed() => {
-                        if news.is_err() {
-                            return;
-                        }
-                    },
-                    _ = tick.tick() => seen.ticks += 1,
-                }
+        let (mut seen, mut next_tick) = (Seen::default(), Instant::now());
+        let task = Task::new("mqtt_session_placement")
+            .every(TICK)
+            .on(self.common.nodes.changes());
+        let run = move || {
+            let Some(connections) = connections.upgrade() else {
+                return Next::Stop;
+            };
+            // Changes of the cluster neither count as ticks nor delay them.
+            let now = Instant::now();
+            if now >= next_tick {
+                seen.ticks += 1;
+                next_tick = now + TICK;
             }
-        });
+            connections.sessions.follow_shards();
+            connections.follow_owners(&mut seen);
+            connections.follow_peers(&mut seen);
+            Next::After(next_tick - now)
+        };
+        task.spawn_fn(run).detach();
     }
 
     /// Windows attach to where the homes are now.

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use umbel_actors::tasks::{Next, Task, TaskResult};
 use umbel_core::{ids::ShardId, share::Standing, time::Timestamp};
 
 use super::{Sessions, away};
@@ -50,7 +51,13 @@ impl Sessions {
                 }
             }));
         }
-        tokio::spawn(sweep(Weak::clone(&self.this)));
+        let state = (Weak::clone(&self.this), None);
+        Task::new("mqtt_expiry")
+            .every(EVERY)
+            .spawn(state, |(sessions, cursor)| {
+                Box::pin(sweep(sessions, cursor))
+            })
+            .detach();
     }
 
     /// One pass; `after` is the topic up to which retained messages were looked at. Reads the disk.
@@ -156,22 +163,19 @@ fn has_messages_of_groups(home: &Mailbox) -> bool {
     home.standing() == Standing::Away && home.lock().outbound_if_any().is_some_and(has_some)
 }
 
-async fn sweep(sessions: Weak<Sessions>) {
-    let mut after = None;
-    loop {
-        let Some(sessions) = sessions.upgrade() else {
-            return;
-        };
-        let pass = tokio::task::spawn_blocking(move || {
-            let backlog = sessions.sweep(&mut after);
-            (after, backlog)
-        });
-        let Ok((next, backlog)) = pass.await else {
-            return; // the process ends
-        };
-        let has_more = next.is_some() || backlog != Backlog::default();
-        after = next;
-        metrics::record_backlog(&backlog);
-        tokio::time::sleep(if has_more { AGAIN_AFTER } else { EVERY }).await;
-    }
+async fn sweep(sessions: &Weak<Sessions>, cursor: &mut Option<String>) -> TaskResult {
+    let Some(sessions) = sessions.upgrade() else {
+        return Ok(Next::Stop);
+    };
+    let mut after = cursor.take();
+    let pass = tokio::task::spawn_blocking(move || (sessions.sweep(&mut after), after));
+    let (backlog, next) = pass.await?;
+    let has_more = next.is_some() || backlog != Backlog::default();
+    *cursor = next;
+    metrics::record_backlog(&backlog);
+    Ok(if has_more {
+        Next::After(AGAIN_AFTER)
+    } else {
+        Next::Scheduled
+    })
 }

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
-use umbel_core::ids::{NodeId, SessionEpoch, ShardId, Term};
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    ids::{NodeId, SessionEpoch, ShardId, Term},
+};
 use umbel_storage::nodes::Owner;
 
 use super::{Link, Way};
@@ -24,8 +27,11 @@ const ATTACH_WITHIN: Duration = Duration::from_secs(2);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(4);
 
 /// Between two attempts: at first, and at most.
-const BACKOFF: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(20),
+    max: Duration::from_secs(1),
+    jitter: Jitter::None,
+};
 
 /// Windows that are compared with their homes by one question.
 const HELD_MAX: usize = 1_000;
@@ -61,8 +67,9 @@ impl Connections {
         epoch: SessionEpoch,
     ) -> Result<(), NoHome> {
         let deadline = Instant::now() + CONNECT_PATIENCE;
-        let mut pause = BACKOFF;
+        let mut retries = 0;
         loop {
+            let pause = BACKOFF.delay(retries, 0);
             match self.attach_once(window, epoch).await {
                 Attempt::Attached(inbound) => {
                     let mut state = window.lock();
@@ -79,7 +86,7 @@ impl Connections {
                 Attempt::Again => {},
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACKOFF_MAX);
+            retries += 1;
         }
     }
 
@@ -96,8 +103,7 @@ impl Connections {
         }
         let (connections, window) = (Arc::clone(self), Arc::clone(window));
         tokio::spawn(async move {
-            let mut pause = BACKOFF;
-            loop {
+            for retries in 0.. {
                 let attempt = match connections.windows.attaching.acquire().await {
                     Ok(_permit) => connections.attach_once(&window, epoch).await,
                     Err(_closed) => return,
@@ -111,8 +117,7 @@ impl Connections {
                     },
                     Attempt::Attached(_) | Attempt::Again | Attempt::Full => {},
                 }
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(BACKOFF_MAX);
+                tokio::time::sleep(BACKOFF.delay(retries, 0)).await;
             }
         });
     }

@@ -6,8 +6,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::watch, time};
+use tokio::time;
+use umbel_actors::tasks::{self, Task};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     ids::{NodeId, ShardId, Term},
     time::Timestamp,
     topic::Filter,
@@ -23,8 +25,8 @@ use crate::broker::{
     mailbox::{Eviction, Mailbox},
     metrics,
     peers::{
-        Ask, Reply,
-        routes::{self as words, Advertisement, Dest},
+        Ask, Reply, routes as words,
+        routes::{Advertisement, Dest},
     },
     ticket::{Outcome, Pending, start},
 };
@@ -44,11 +46,21 @@ const REMINDED_OFTEN: usize = 10;
 /// Before a peer that did not hear is spoken to again.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
+const REJECTED_BACKOFF: Backoff = Backoff {
+    first: AGAIN_AFTER,
+    max: HEARD_WITHIN,
+    jitter: Jitter::None,
+};
+
 impl Routing {
     /// Starts to speak and to listen. Once, and not for a broker that is alone.
     pub(crate) fn start_routes(self: &Arc<Self>) {
         if !self.common.is_alone() {
-            tokio::spawn(follow(Weak::clone(&self.this), self.common.nodes.changes()));
+            let (routing, mut spoken_to) = (Weak::clone(&self.this), BTreeSet::new());
+            Task::new("mqtt_route_peers")
+                .on(self.common.nodes.changes())
+                .spawn_fn(move || follow(&routing, &mut spoken_to))
+                .detach();
         }
     }
 
@@ -280,28 +292,20 @@ fn is_known(heard: &std::collections::BTreeMap<NodeId, u64>, peers: &[Peer], ver
 }
 
 /// Keeps an eye on who is there, and speaks to whoever appears.
-async fn follow(routing: Weak<Routing>, mut changes: watch::Receiver<u64>) {
-    let mut spoken_to = BTreeSet::new();
-    loop {
-        changes.mark_unchanged();
-        {
-            let Some(routing) = routing.upgrade() else {
-                return;
-            };
-            let peers = routing.common.nodes.peers();
-            routing.routes.table.write().peers(&peers);
-            let sees_all = routing.can_speak_to_all(&peers);
-            routing.routes.sees_all.store(sees_all, Ordering::Release);
-            for peer in peers {
-                if spoken_to.insert(peer.node) {
-                    tokio::spawn(speak(Weak::clone(&routing.this), peer.node));
-                }
-            }
-        }
-        if changes.changed().await.is_err() {
-            return;
+fn follow(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tasks::Next {
+    let Some(routing) = routing.upgrade() else {
+        return tasks::Next::Stop;
+    };
+    let peers = routing.common.nodes.peers();
+    routing.routes.table.write().peers(&peers);
+    let sees_all = routing.can_speak_to_all(&peers);
+    routing.routes.sees_all.store(sees_all, Ordering::Release);
+    for peer in peers {
+        if spoken_to.insert(peer.node) {
+            tokio::spawn(speak(Weak::clone(&routing.this), peer.node));
         }
     }
+    tasks::Next::Scheduled
 }
 
 /// What is to be done for one peer.
@@ -439,7 +443,7 @@ async fn say(
         sequence,
         items: said.items,
     };
-    let mut pause = AGAIN_AFTER;
+    let mut rejections = 0;
     loop {
         let (asked, mut changes) = {
             let routing = routing.upgrade()?;
@@ -452,12 +456,13 @@ async fn say(
             Ok(Reply::Routes(words::Reply::Heard)) => return Some(true),
             Ok(_) => return Some(false),
             Err(PeerError::Refused { why, .. }) => {
+                let pause = REJECTED_BACKOFF.delay(rejections, 0);
                 // a node that is starting listens soon
                 if pause == HEARD_WITHIN {
                     tracing::warn!(%to, why, "a node rejected this node's subscription update");
                 }
                 time::sleep(pause).await;
-                pause = (pause * 2).min(HEARD_WITHIN);
+                rejections += 1;
             },
             Err(PeerError::NotConnected(_)) => {
                 // what is said to it waits here until it is back

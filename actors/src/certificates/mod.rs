@@ -1,0 +1,8 @@
+//! The certificate registry and its expiry scan.
+
+mod client;
+mod expiry;
+mod owner;
+pub(crate) mod rpc;
+#[cfg(test)]
+mod tests;

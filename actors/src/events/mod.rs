@@ -1,0 +1,15 @@
+//! Device events and the references to their media files.
+
+pub(crate) mod client;
+mod expiry;
+mod owner;
+mod queries;
+pub(crate) mod rows;
+pub(crate) mod rpc;
+pub(crate) mod sink_observer;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+/// Batches that wait for their turn. Each is a commit, so the last waits some seconds on a slow disk.
+pub(crate) const WRITE_QUEUE_MAX: usize = 256;

@@ -1,0 +1,12 @@
+//! The connections of this node, and their reconciliation with the shard owners.
+
+pub(crate) mod activity;
+pub(crate) mod concurrency;
+pub(crate) mod connections;
+pub(crate) mod digest;
+mod held_connections;
+pub(crate) mod reconciliation;
+mod resync_client;
+mod resync_owner;
+pub(crate) mod rpc;
+mod wills;

@@ -1,0 +1,10 @@
+//! Telemetry streams: decoding on the gateway, and latest values on the shard owner.
+
+pub(crate) mod client;
+pub(crate) mod forwarding;
+pub(crate) mod latest;
+mod owner;
+pub(crate) mod registry;
+pub(crate) mod rpc;
+#[cfg(test)]
+mod tests;
