@@ -1,0 +1,84 @@
+//! Revocation lists of authorities, for servers that are not ours.
+
+use axum::{
+    extract::State,
+    http::header,
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use umbel_core::catalog::Name;
+use umbel_pki::revocation_list_pem;
+
+use crate::{
+    api::{
+        Context,
+        input::{Parameters, Segments},
+        openapi::problems::OnOne,
+        provisioning::signers,
+    },
+    enrolment::Unsigned,
+    problem::{Kind, Problem},
+};
+
+/// The path of a CA.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct AuthorityPath {
+    /// The name.
+    #[param(example = "default")]
+    name: String,
+}
+
+/// The encoding of a CRL.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `get` reads")]
+struct Form {
+    /// `der` or `pem`. Default: `der`.
+    #[param(required = false, pattern = "^(der|pem)$")]
+    format: String,
+}
+
+/// Get the certificate revocation list (CRL) of a CA.
+///
+/// The CRL follows RFC 5280 and is valid for one week.
+#[utoipa::path(
+    get,
+    path = "/api/v1/authorities/{name}/crl",
+    operation_id = "getAuthorityCrl",
+    tag = "certificates",
+    params(AuthorityPath, Form),
+    responses(
+        (status = 200, description = "The CRL", body = Vec<u8>, content_type = "application/pkix-crl"),
+        OnOne
+    )
+)]
+pub(crate) async fn get(
+    State(context): State<Context>,
+    Segments(AuthorityPath { name }): Segments<AuthorityPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["format"], &[])?;
+    let is_pem = match parameters.one("format") {
+        None | Some("der") => false,
+        Some("pem") => true,
+        Some(_) => {
+            let detail = "the format must be `der` or `pem`";
+            return Err(Problem::invalid("query:format", "unknown-format", detail));
+        },
+    };
+    let name = Name::parse(&name).map_err(|_no_name| Problem::not_found("authority", &name))?;
+    let list = signers(context.backend.as_ref())?
+        .revocation_list(&name)
+        .await;
+    if let Err(Unsigned::Nobody(why)) = list {
+        return Err(Problem::new(Kind::NotFound).with_detail(why));
+    }
+    let list = list?;
+    Ok(if is_pem {
+        let kind = [(header::CONTENT_TYPE, "application/x-pem-file")];
+        (kind, revocation_list_pem(&list)).into_response()
+    } else {
+        ([(header::CONTENT_TYPE, "application/pkix-crl")], list).into_response()
+    })
+}

@@ -1,0 +1,313 @@
+//! `POST /api/v1/devices/{id}/heartbeat`: a device that holds no connection says that it is there, and how it is.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::HeaderMap,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    device::{Heartbeat, Speaker},
+    json::Json as Value,
+    stream::repair_payload,
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{
+        Context, body,
+        input::{DevicePath, Segments},
+        openapi::problems::OnChange,
+    },
+    audit::Change,
+    auth::{Asker, Proof},
+    limits::{HEARTBEAT_BYTES_MAX, HEARTBEAT_VALUES_MAX},
+    problem::{Kind, Problem},
+    server::Origin,
+    time::Moment,
+};
+
+/// The body of a heartbeat: any JSON object, or `{}`. Long strings and arrays are truncated to fit 64 values and 2 KiB.
+#[derive(Deserialize, ToSchema)]
+#[schema(as = HeartbeatRequest, example = json!({
+    "status": "operational",
+    "metrics": {"cpu_percent": 45.2, "memory_percent": 62.1, "temperature_c": 52.0},
+    "queue_depth": 0
+}))]
+pub(crate) struct Words {}
+
+/// The acknowledgement of a heartbeat.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Acknowledged {
+    /// Always `true`.
+    ack: bool,
+    /// The server time, for devices without a clock.
+    server_time: Moment,
+    /// The desired configuration version: `config_version` in the `desired` section of the shadow `config`.
+    config_version: Option<String>,
+    /// Whether the shadow `config` has desired values that the device has not reported yet.
+    config_update_available: bool,
+    /// Why the body of the heartbeat was truncated, repaired or not stored. Omitted if it was stored in full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    not_kept: Option<String>,
+}
+
+/// Send a heartbeat for a device without MQTT.
+///
+/// The device is online from its first heartbeat until it misses three. While it has an MQTT connection, only that connection
+/// determines its presence.
+///
+/// A device can authenticate with its own certificate. A local caller on the node's machine can act as any device. Other callers
+/// can send heartbeats only for known devices.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/{id}/heartbeat",
+    operation_id = "sendHeartbeat",
+    tag = "devices",
+    params(DevicePath),
+    request_body = Words,
+    responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), OnChange)
+)]
+pub(crate) async fn send(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    origin: Option<Extension<Origin>>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let backend = context.backend.as_ref();
+    if !backend.takes_heartbeats() {
+        let detail = "heartbeats require release 0.2 or later on every node";
+        return Err(Problem::new(Kind::NotOwner).with_detail(detail));
+    }
+    let (words, is_repaired) = read(&headers, &body)?;
+    let (said, loss) = fitted(&words);
+    let own = asker.caller().filter(|caller| caller.device == id);
+    let heartbeat = Heartbeat {
+        principal: match own {
+            Some(caller) => caller.principal.clone(),
+            None => asker.principal.name.as_ref().to_owned(),
+        },
+        ip: origin.map_or_else(String::new, |Extension(Origin(ip))| {
+            ip.to_canonical().to_string()
+        }),
+        speaker: match (own, &asker.principal.by) {
+            (Some(_), _) => Speaker::Itself,
+            // As with MQTT, who is on this machine may be any device.
+            (None, Proof::Local) => Speaker::Claim,
+            (None, _) => Speaker::Other,
+        },
+    };
+    let noted = backend.heartbeat(&id, heartbeat, said).await?;
+    let noted = noted.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let not_kept = if noted.is_unkept {
+        Some("this node has reached its limit of devices whose heartbeat data it stores".to_owned())
+    } else if let Some(loss) = loss {
+        Some(format!(
+            "{loss} to fit {HEARTBEAT_VALUES_MAX} values and {HEARTBEAT_BYTES_MAX} bytes"
+        ))
+    } else {
+        is_repaired.then(|| {
+            "the body is not valid JSON in UTF-8: its invalid values were replaced".to_owned()
+        })
+    };
+    let answer = Acknowledged {
+        ack: true,
+        server_time: backend.now().into(),
+        config_version: noted.configuration.version,
+        config_update_available: noted.configuration.is_waiting,
+        not_kept,
+    };
+    // An entry in the audit log for each would be a commit for each.
+    Ok((Extension(Change::Nothing), Json(answer)).into_response())
+}
+
+/// Returns the body, and whether it had to be repaired. A `NaN` or a Latin-1 byte must not make its device offline.
+fn read(headers: &HeaderMap, bytes: &Bytes) -> Result<(Value, bool), Problem> {
+    let object = |bytes: Bytes| {
+        let bytes = crate::api::faces::wire::unwrapped(bytes);
+        body::object(headers, &bytes, body::JSON).map(Value::Object)
+    };
+    match object(bytes.clone()) {
+        Ok(words) => Ok((words, false)),
+        Err(problem) => {
+            let repaired = repair_payload(bytes).and_then(|text| object(Bytes::from(text)).ok());
+            repaired.map(|words| (words, true)).ok_or(problem)
+        },
+    }
+}
+
+/// Returns the body to store, unless it is empty, and what was lost. A large body must not make its device offline.
+fn fitted(words: &Value) -> (Option<String>, Option<String>) {
+    let stored = |words: &Value| Some(words.to_text()).filter(|text| text != "{}");
+    if fits(words) {
+        return (stored(words), None);
+    }
+    let short = |items: usize| shortened(words, items * 32, items);
+    if let Some(short) = [32, 16, 8, 4, 2, 1].into_iter().map(short).find(fits) {
+        let loss = "long texts and arrays were shortened".to_owned();
+        return (stored(&short), Some(loss));
+    }
+    let mut budget = Budget {
+        values: HEARTBEAT_VALUES_MAX,
+        bytes: HEARTBEAT_BYTES_MAX,
+    };
+    let kept = budget.take(&short(4), 0);
+    let all = count(words);
+    let dropped = all.saturating_sub(kept.as_ref().map_or(0, count));
+    let loss = format!("{dropped} of {all} values were dropped");
+    (kept.as_ref().and_then(stored), Some(loss))
+}
+
+fn fits(words: &Value) -> bool {
+    count(words) <= HEARTBEAT_VALUES_MAX && words.to_text().len() <= HEARTBEAT_BYTES_MAX
+}
+
+/// The room that is left in a stored heartbeat.
+struct Budget {
+    values: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    /// Returns the part of `value` that fits. `overhead` is the size of its key and separators, in bytes.
+    fn take(&mut self, value: &Value, overhead: usize) -> Option<Value> {
+        let values = self.values.checked_sub(1)?;
+        match value {
+            Value::Object(members) => {
+                self.bytes = self.bytes.checked_sub(overhead + "{}".len())?;
+                let mut members: Vec<_> = members.iter().collect();
+                members.sort_by_cached_key(|(name, value)| priority(name, value));
+                let kept = members.into_iter().filter_map(|(name, value)| {
+                    let key = Value::Text(Arc::clone(name)).to_text();
+                    Some((Arc::clone(name), self.take(value, key.len() + ":,".len())?))
+                });
+                Some(Value::Object(kept.collect()))
+            },
+            Value::Array(items) => {
+                self.bytes = self.bytes.checked_sub(overhead + "[]".len())?;
+                let kept = items.iter().map_while(|item| self.take(item, ",".len()));
+                Some(Value::Array(kept.collect()))
+            },
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
+                self.bytes = self.bytes.checked_sub(overhead + value.to_text().len())?;
+                self.values = values;
+                Some(value.clone())
+            },
+        }
+    }
+}
+
+/// Sorts the health fields first and then the small fields, so that one large field does not displace the others.
+fn priority(name: &str, value: &Value) -> (bool, usize) {
+    let values = count(value);
+    let is_health = matches!(name, "status" | "errors" | "metrics");
+    (!is_health || values > HEARTBEAT_VALUES_MAX / 2, values)
+}
+
+/// The value with texts of at most `bytes`, and arrays of at most `items`.
+fn shortened(value: &Value, bytes: usize, items: usize) -> Value {
+    let part = |value| shortened(value, bytes, items);
+    match value {
+        Value::Object(members) => {
+            let members = members
+                .iter()
+                .map(|(name, value)| (Arc::clone(name), part(value)));
+            Value::Object(members.collect())
+        },
+        Value::Array(all) => Value::Array(all.iter().take(items).map(part).collect()),
+        // Both ends stay: a stack trace has its message at one of them.
+        Value::Text(text) if text.len() > bytes => {
+            let start = text.get(..text.floor_char_boundary(bytes / 2));
+            let end = text.get(text.ceil_char_boundary(text.len() - bytes / 2)..);
+            let (start, end) = (start.unwrap_or_default(), end.unwrap_or_default());
+            Value::Text(format!("{start}…{end}").into())
+        },
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => value.clone(),
+    }
+}
+
+fn count(value: &Value) -> usize {
+    match value {
+        Value::Object(members) => members.iter().map(|(_, value)| count(value)).sum(),
+        Value::Array(items) => items.iter().map(count).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(words: &serde_json::Value) -> (serde_json::Value, Option<String>) {
+        let (text, loss) = fitted(&Value::Object(body::members(words)));
+        let text = text.unwrap();
+        assert!(text.len() <= HEARTBEAT_BYTES_MAX);
+        (serde_json::from_str(&text).unwrap(), loss)
+    }
+
+    #[test]
+    fn long_errors_are_shortened_and_the_metrics_stay() {
+        let trace = format!("Traceback{}OSError", "é".repeat(5000));
+        let words = serde_json::json!({"errors": vec![trace; 100], "metrics": {"cpu": 45}});
+        let (kept, loss) = stored(&words);
+        let text = kept.to_string();
+        assert!(loss.is_some());
+        for part in ["Traceback", "OSError", r#""cpu":45"#] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_value_is_repaired_and_the_others_stay() {
+        let mut headers = HeaderMap::new();
+        headers.insert("content-type", "application/json".parse().unwrap());
+        for (value, kept) in [
+            (b"NaN".as_slice(), Some("NaN")),
+            (b"None".as_slice(), None),
+            (b"\"5 \xb0C\"".as_slice(), Some("5 °C")),
+            (b"\"two\nlines\"".as_slice(), Some("two\nlines")),
+            (br#""cut \ud83d""#.as_slice(), Some(r"cut \ud83d")),
+        ] {
+            let sent = [br#"{"a":"#.as_slice(), value, br#","b":1}"#.as_slice()].concat();
+            let (words, is_repaired) = read(&headers, &Bytes::from(sent)).unwrap();
+            assert!(is_repaired, "{kept:?}");
+            assert_eq!(
+                serde_json::Value::from(words),
+                serde_json::json!({"a": kept, "b": 1})
+            );
+        }
+        assert!(read(&headers, &Bytes::from_static(b"{\"a\":")).is_err());
+    }
+
+    #[test]
+    fn surplus_values_are_dropped_and_the_health_fields_stay() {
+        let numbers = |count: usize| {
+            let numbers = (0..count).map(|n| (format!("a{n:02}"), n.into()));
+            serde_json::Value::Object(numbers.collect())
+        };
+        assert_eq!(stored(&numbers(64)), (numbers(64), None));
+        let with_health = |count: usize| {
+            let mut words = numbers(count);
+            words["status"] = "degraded".into();
+            words["metrics"] = numbers(3);
+            words
+        };
+        let (kept, loss) = stored(&with_health(96));
+        assert_eq!(kept, with_health(60));
+        assert_eq!(loss.unwrap(), "36 of 100 values were dropped");
+    }
+
+    #[test]
+    fn an_oversized_key_costs_only_its_own_value() {
+        let mut words = serde_json::json!({"z": 1});
+        words["k".repeat(HEARTBEAT_BYTES_MAX)] = 2.into();
+        assert_eq!(stored(&words).0, serde_json::json!({"z": 1}));
+    }
+}

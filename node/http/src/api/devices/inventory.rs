@@ -1,0 +1,67 @@
+//! What a device is made of, and where it is.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use umbel_core::device::Attributes;
+use utoipa::ToSchema;
+
+/// The inventory that a device reports in its shadow `registration`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Inventory {
+    /// The firmware version. Query field: `firmware`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    firmware_version: Option<String>,
+    /// The capabilities. Query field: `capability`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    capabilities: Vec<String>,
+    /// The model versions by task. Query field: `models.TASK`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    cv_model_versions: BTreeMap<String, String>,
+    /// The network addresses. Query field: `network.NAME`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    network: BTreeMap<String, String>,
+}
+
+impl From<&Attributes> for Inventory {
+    fn from(said: &Attributes) -> Self {
+        let mut all = Self::default();
+        for (field, values) in &said.derived.fields {
+            match field.split_once('.').unwrap_or((field, "")) {
+                ("firmware", "") => all.firmware_version = values.first().cloned(),
+                ("capability", "") => all.capabilities.clone_from(values),
+                ("models", name) => drop(
+                    all.cv_model_versions
+                        .insert(name.to_owned(), values.join(", ")),
+                ),
+                ("network", name) => drop(all.network.insert(name.to_owned(), values.join(", "))),
+                _ => {},
+            }
+        }
+        all
+    }
+}
+
+/// The location of a device within its site.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeviceLocation {
+    /// A zone, such as a room, hall or yard.
+    zone: Option<String>,
+    /// The floor, as a number or a string. Responses always use a string.
+    floor: Option<serde_json::Value>,
+    /// Directions for finding the device.
+    description: Option<String>,
+    /// The geographic position.
+    gps: Option<Gps>,
+}
+
+/// A position in degrees (WGS 84). North and east are positive.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Gps {
+    #[schema(minimum = -90, maximum = 90)]
+    lat: f64,
+    #[schema(minimum = -180, maximum = 180)]
+    lng: f64,
+}

@@ -1,0 +1,66 @@
+//! Devices whose actor failed again and again.
+
+use axum::{
+    Json,
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+
+use super::model::Quarantine;
+use crate::{
+    api::{
+        Context,
+        input::{ClientPath, Segments},
+        openapi::problems::{Always, OnOne},
+    },
+    auth::Scope,
+    problem::Problem,
+};
+
+const QUARANTINED: &str = "quarantined device";
+
+/// List quarantined devices with the reasons.
+///
+/// Quarantine is rare, and is caused by a bug in Umbel.
+#[utoipa::path(
+    get,
+    path = "/api/v1/quarantine",
+    operation_id = "listQuarantine",
+    tag = "operation",
+    responses((status = 200, description = "The devices", body = Quarantine), Always)
+)]
+pub(crate) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+) -> Result<Json<Quarantine>, Problem> {
+    let all = context.backend.quarantined().await?;
+    let backend = context.backend.as_ref();
+    let some = scope.only(backend, all, |one| one.device.as_str()).await;
+    let items = some.into_iter().map(Into::into).collect();
+    Ok(Json(Quarantine { items }))
+}
+
+/// Release a device from quarantine.
+///
+/// The next request for the device restarts its actor.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/quarantine/{id}",
+    operation_id = "releaseFromQuarantine",
+    tag = "operation",
+    params(ClientPath),
+    responses((status = 204, description = "The device was released"), OnOne)
+)]
+pub(crate) async fn release(
+    State(context): State<Context>,
+    Segments(path): Segments<ClientPath>,
+) -> Result<Response, Problem> {
+    let id = path.client(QUARANTINED)?;
+    if context.backend.release(&id).await? {
+        tracing::info!(client = %id, "an operator released a device from quarantine");
+        Ok(StatusCode::NO_CONTENT.into_response())
+    } else {
+        Err(Problem::not_found(QUARANTINED, id.as_str()))
+    }
+}

@@ -1,0 +1,97 @@
+//! Large JSON bodies, which the edge leaves to their handlers. All of them together have a bound, too.
+
+use std::sync::Arc;
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, header},
+};
+use futures_util::StreamExt as _;
+use serde_json::Value;
+use tokio::task::spawn_blocking;
+use umbel_core::{
+    json::{self, JsonLimits},
+    quota::Quota,
+    text,
+};
+use umbel_media::MediaError;
+
+use crate::{
+    auth::Principal,
+    problem::{Kind, Problem},
+    server::quota::{Permit, Pool, Requester, Shares},
+};
+
+/// Bytes of such bodies that one listener holds at once. Reading one takes about as much again.
+const HELD_BYTES_MAX: usize = 96 << 20;
+/// The budget is taken in steps of this size, so that a body in tiny chunks does not need a permit for each.
+const STEP_BYTES: u32 = 64 << 10;
+/// Values in one of them: each takes far more memory than text.
+const VALUES_MAX: usize = 100_000;
+
+/// The room for large bodies.
+#[derive(Clone)]
+pub(crate) struct Budget(Arc<Pool>);
+
+/// Refuses a body that says of itself that it has more bytes.
+pub(crate) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
+    let length = headers.get(header::CONTENT_LENGTH);
+    match length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()) {
+        Some(length) if length > max => Err(too_large(max)),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn too_large(max: u64) -> Problem {
+    Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
+}
+
+impl Budget {
+    /// A budget of which one caller can hold `per_caller` bytes.
+    pub(crate) fn new(per_caller: usize) -> Self {
+        let shares = Shares::new(Quota::UploadBuffer, per_caller);
+        let pool = Pool::new(shares, (HELD_BYTES_MAX, 0), "too many uploads at once");
+        Self(Arc::new(pool))
+    }
+
+    /// Reads JSON of at most so many bytes. Its room is taken as long as the second is kept.
+    pub(crate) async fn read(
+        &self,
+        principal: &Principal,
+        (headers, body): (&HeaderMap, Body),
+        max: usize,
+    ) -> Result<(Value, Vec<Permit>), Problem> {
+        check_length(headers, max as u64)?;
+        let caller = Requester::of(principal);
+        let (mut chunks, mut whole, mut room) = (body.into_data_stream(), Vec::new(), Vec::new());
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|_broken| MediaError::Incomplete)?;
+            if whole.len() + chunk.len() > max {
+                return Err(too_large(max as u64));
+            }
+            while room.len() * (STEP_BYTES as usize) < whole.len() + chunk.len() {
+                room.push(self.0.take(&caller, STEP_BYTES)?);
+            }
+            whole.extend_from_slice(&chunk);
+        }
+        let value = spawn_blocking(move || parse(&whole)).await;
+        Ok((
+            value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
+            room,
+        ))
+    }
+}
+
+fn parse(body: &[u8]) -> Result<Value, Problem> {
+    let limits = JsonLimits {
+        bytes: usize::MAX,
+        nodes: VALUES_MAX,
+        wide_numbers: true,
+        repeated_keys: true,
+        ..JsonLimits::default()
+    };
+    let wrong = |why: String| Problem::invalid("#", "syntax", why);
+    let text = text::decode(body).map_err(|why| wrong(why.to_string()))?;
+    let read = json::read(text.as_bytes(), &limits).map_err(|why| wrong(why.to_string()))?;
+    Ok(read.into())
+}

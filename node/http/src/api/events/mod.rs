@@ -1,0 +1,62 @@
+//! What devices saw and heard: their events, with pictures and recordings. What happens *to* devices is in `events`.
+
+pub(super) mod attachments;
+mod delete;
+pub(super) mod ingest;
+pub(super) mod large_body;
+mod list;
+mod model;
+mod post;
+
+use serde::Deserialize;
+use umbel_core::{
+    event::{Event, EventId},
+    ids::DeviceId,
+};
+
+use super::{
+    Context,
+    routes::{Route, routes},
+};
+use crate::{
+    events::Events,
+    problem::{Kind, Problem},
+};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list::of_fleet,
+        list::of_device,
+        post::post,
+        list::count,
+        list::get,
+        delete::event,
+        attachments::get,
+        attachments::put,
+        delete::events_of_person,
+        delete::person
+    ]
+}
+
+pub(super) fn events(context: &Context) -> Result<Events, Problem> {
+    let detail = "device events require release 0.2 or later on every node";
+    Events::of(context.backend.as_ref())
+        .map_err(|_too_old| Problem::new(Kind::NotOwner).with_detail(detail))
+}
+
+/// The path of an event.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct EventPath {
+    /// The device ID.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
+    id: DeviceId,
+    /// The event ID that the device assigned.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    event: EventId,
+}
+
+async fn stored(events: &Events, device: &DeviceId, id: &EventId) -> Result<Event, Problem> {
+    let event = events.store.get(device, id).await?;
+    event.ok_or_else(|| Problem::not_found("event", id.as_str()))
+}

@@ -1,0 +1,32 @@
+//! The monitoring listener: probes and metrics without the API, for Prometheus and load balancers.
+
+use std::sync::Arc;
+
+use axum::{Router, routing::get};
+use tokio::sync::watch;
+
+use crate::{
+    api::input::Parameters,
+    limits::Limits,
+    port::Backend,
+    server::{Role, layers},
+};
+
+/// Serves `/livez`, `/readyz` and `/metrics`, and nothing else. `/readyz` fails once `stop` is true.
+pub fn monitoring_router(
+    backend: Arc<dyn Backend>,
+    limits: &Limits,
+    stop: watch::Receiver<bool>,
+) -> Router {
+    let checked = Arc::clone(&backend);
+    let readyz = async move |parameters: Parameters| {
+        let stopping = *stop.borrow();
+        super::readiness(checked.as_ref(), stopping, &parameters)
+    };
+    let metrics = async move || super::page(backend.metrics());
+    let router = Router::new()
+        .route("/livez", get(super::livez))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics));
+    layers::around(router, Role::Monitoring, limits)
+}

@@ -1,0 +1,331 @@
+//! History as a file, of any size: no more than one answer of the nodes is in memory.
+//!
+//! Whatever goes wrong on the way breaks the connection, so that nobody takes a part for the whole.
+
+mod format;
+
+use std::{io, sync::Arc};
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderName, HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use umbel_actors::Filter;
+use umbel_core::{
+    access::{Area, Verb},
+    ids::DeviceId,
+    time::Timestamp,
+};
+use umbel_history::{Position, Query, Target, TimeRange};
+
+use self::format::Format;
+use super::{
+    input::{self, During, SAMPLES_MAX, Steps},
+    model::Gaps,
+    targets::{Fleet, Subject, targets},
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, Which, filter_beside},
+        input::Parameters,
+        openapi::problems::OnOne,
+    },
+    auth::{Principal, Proof, Scope},
+    history::{Inquiry, too_large, when::DAY},
+    problem::Problem,
+    server::quota::Permit,
+};
+
+/// Names the nodes whose part is not in the file, or not all of it.
+const INCOMPLETE: HeaderName = HeaderName::from_static("umbel-incomplete-nodes");
+
+/// The content and format of an export.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `download` reads")]
+struct What {
+    /// Export one device instead of using a filter. The device can be a deleted one.
+    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: String,
+    /// The metrics to export. Default: all.
+    #[param(required = false)]
+    metric: Vec<String>,
+    /// The output format. Default: the format in the `Accept` header, or else `csv`.
+    #[param(required = false, pattern = "^(csv|ndjson)$")]
+    format: String,
+}
+
+/// Export history as CSV or NDJSON.
+///
+/// Samples are sorted by device and time. The default range is the last 24 hours. With `step`, the export has the average,
+/// minimum, maximum and count of each step.
+///
+/// The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
+/// unreachable during a CSV export, the server aborts the connection.
+#[utoipa::path(
+    get,
+    path = "/api/v1/history/export",
+    operation_id = "exportHistory",
+    tag = "history",
+    params(What, Which, Wanted, During, Steps),
+    responses(
+        (status = 200, description = "One line per sample or step",
+            content((String = "text/csv"), (String = "application/x-ndjson"))),
+        OnOne
+    )
+)]
+pub(super) async fn download(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let backend = Arc::clone(&context.backend);
+    let own = ["device", "format", "from", "to", "time_zone", "step"];
+    let filter = filter_beside(&parameters, (&own, &["metric"]), backend.catalog())?;
+    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let step = input::step(&parameters, range, "raw")?;
+    let (format, metrics) = (
+        Format::of(&parameters, &headers)?,
+        input::metrics(&parameters)?,
+    );
+    let runs = match step {
+        Some(step) if input::zone(&parameters)?.is_some() => {
+            let (_, runs) = input::in_steps(&parameters, range, step)?;
+            let runs = runs.into_iter();
+            runs.map(|(range, step)| (range, Some(step))).collect()
+        },
+        Some(step) => vec![(input::aligned(range, step), Some(step))],
+        None => vec![(range, None)],
+    };
+    let subject = match device(&parameters, &filter)? {
+        Some(id) => Some(Subject::new(backend.as_ref(), id, &scope, false).await?),
+        None => None,
+    };
+    let mut export = Export {
+        _permit: context.stream_slot(&principal)?,
+        context,
+        principal,
+        scope,
+        format,
+        metrics,
+        runs,
+        fleet: subject.is_none().then(|| Fleet::new(filter, None)),
+        parts: Vec::new(),
+        gaps: Gaps::default(),
+    };
+    if let Some(subject) = &subject {
+        export.add(std::slice::from_ref(&subject.target));
+    }
+    // Before the head of the answer, which can still say what is wrong.
+    let mut first = export.next().await?.unwrap_or_default();
+    while first.is_empty() && subject.is_some() && !export.parts.is_empty() {
+        first = export.next().await?.unwrap_or_default();
+    }
+    if let Some(subject) = &subject {
+        let has_history = !first.is_empty();
+        let known = subject.is_known(backend.as_ref(), has_history, &export.gaps);
+        known.await?;
+    }
+    let headers = head(format, subject.as_ref(), &export.gaps);
+    let first = Bytes::from(format.head(step.is_some()).to_owned() + &first);
+    let body = stream::iter([Ok(first)]).chain(export.rest());
+    Ok((headers, Body::from_stream(body)).into_response())
+}
+
+fn device(parameters: &Parameters, filter: &Filter) -> Result<Option<DeviceId>, Problem> {
+    let wrong = |detail: String| Problem::invalid("query:device", "malformed", detail);
+    let id = parameters.one("device").map(DeviceId::parse).transpose();
+    let id = id.map_err(|error| wrong(error.to_string()))?;
+    if id.is_some() && *filter != Filter::default() {
+        return Err(wrong("specify either `device` or a filter".to_owned()));
+    }
+    Ok(id)
+}
+
+fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
+    let whose = subject.map_or("history", |subject| subject.id.as_str());
+    // A browser shows no header.
+    let mark = if gaps.is_empty() { "" } else { "-incomplete" };
+    let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.ending());
+    let nodes = gaps.missing_nodes.union(&gaps.damaged_nodes);
+    let nodes: Vec<_> = nodes.map(u64::to_string).collect();
+    let texts = [
+        (header::CONTENT_TYPE, format.media_type().to_owned()),
+        (
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}\""),
+        ),
+        (INCOMPLETE, nodes.join(", ")),
+    ];
+    let said = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    said.filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
+        .collect()
+}
+
+/// What is still to be asked for.
+struct Part {
+    devices: Vec<Target>,
+    range: TimeRange,
+    step: Option<u64>,
+    after: Option<Position>,
+}
+
+impl Part {
+    /// Its earlier and its later half: by devices, or of one device by time.
+    fn halves(mut self) -> Option<[Self; 2]> {
+        let step = self.step?;
+        let (mut range, steps) = (self.range, input::length(self.range) / step);
+        let devices = if self.devices.len() > 1 {
+            self.devices.split_off(self.devices.len() / 2)
+        } else if steps > 1 {
+            range.from = Timestamp::from_millis(range.from.millis() + steps / 2 * step);
+            self.range.to = range.from;
+            self.devices.clone()
+        } else {
+            return None;
+        };
+        let later = Self {
+            devices,
+            range,
+            step: self.step,
+            after: None,
+        };
+        Some([self, later])
+    }
+}
+
+struct Export {
+    context: Context,
+    principal: Principal,
+    scope: Scope,
+    format: Format,
+    metrics: Vec<String>,
+    /// The ranges with their steps. There are several if the clocks of the time zone change.
+    runs: Vec<(TimeRange, Option<u64>)>,
+    /// Where more devices come from.
+    fleet: Option<Fleet>,
+    /// The next one last.
+    parts: Vec<Part>,
+    gaps: Gaps,
+    _permit: Permit,
+}
+
+impl Export {
+    fn add(&mut self, devices: &[Target]) {
+        // Lines are ordered by device first, so several runs are read one device at a time.
+        let together = if self.runs.len() > 1 { 1 } else { usize::MAX };
+        for devices in devices.chunks(together).rev() {
+            self.parts
+                .extend(self.runs.iter().rev().map(|(range, step)| Part {
+                    devices: devices.to_vec(),
+                    range: *range,
+                    step: *step,
+                    after: None,
+                }));
+        }
+    }
+
+    /// The next lines, which may be none; `None` at the end.
+    async fn next(&mut self) -> Result<Option<String>, Problem> {
+        let backend = Arc::clone(&self.context.backend);
+        if self.parts.is_empty()
+            && let Some(fleet) = &mut self.fleet
+            && let Some(devices) = fleet.next(backend.as_ref(), &self.scope).await?
+        {
+            self.add(&targets(&devices, &self.scope));
+        }
+        while let Some(part) = self.parts.pop() {
+            let mut inquiry = Inquiry::new(backend.as_ref());
+            inquiry.gaps = std::mem::take(&mut self.gaps);
+            let answer = inquiry.try_ask(self.query(&part)).await;
+            self.gaps = inquiry.gaps;
+            let Some(answer) = answer? else {
+                let halves = part.halves().ok_or_else(too_large)?;
+                self.parts.extend(halves.into_iter().rev());
+                continue;
+            };
+            let lines = self.format.lines(&answer, &part.devices);
+            self.parts.extend(answer.cut.map(|cut| Part {
+                // Those that are done need not be looked at again.
+                devices: part.devices.into_iter().skip(cut.device as usize).collect(),
+                range: part.range,
+                step: part.step,
+                after: Some(Position { device: 0, ..cut }),
+            }));
+            return Ok(Some(lines));
+        }
+        Ok(None)
+    }
+
+    fn query(&self, part: &Part) -> Query {
+        let (devices, metrics) = (part.devices.clone(), self.metrics.clone());
+        match part.step {
+            Some(step) => Query::Series {
+                devices,
+                metrics,
+                range: part.range,
+                step,
+                by_device: true,
+            },
+            None => Query::Samples {
+                devices,
+                metrics,
+                range: part.range,
+                after: part.after,
+                limit: SAMPLES_MAX,
+            },
+        }
+    }
+
+    fn rest(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        stream::try_unfold(Some(self), async |export| {
+            let Some(mut export) = export else {
+                return Ok(None);
+            };
+            match export.go_on().await {
+                Ok(Some(lines)) => Ok(Some((Bytes::from(lines), Some(export)))),
+                Ok(None) => Ok(Some((export.format.tail(&export.gaps).into(), None))),
+                Err(why) => {
+                    tracing::warn!(why, "history export failed");
+                    Err(io::Error::other(why))
+                },
+            }
+        })
+    }
+
+    /// As [`Self::next`], once the head of the answer is out.
+    async fn go_on(&mut self) -> Result<Option<String>, String> {
+        if *self.context.stop.borrow() {
+            return Err("the node is stopping".to_owned());
+        }
+        if !matches!(self.principal.by, Proof::Local | Proof::Nothing) {
+            let now = self.context.gatekeeper.again(&self.principal).ok();
+            let reach = now.map(|now| now.rights.reach(Area::Devices, Verb::Read));
+            if reach.as_ref() != Some(&self.scope.0) {
+                return Err("the caller's permissions have changed".to_owned());
+            }
+        }
+        let before = self.gaps.clone();
+        let lines = self.next().await;
+        let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
+        if self.gaps.truncated && !before.truncated {
+            tracing::warn!("a history export omits metrics: a device has too many in one step");
+        }
+        let before = Gaps {
+            truncated: self.gaps.truncated,
+            ..before
+        };
+        if self.format == Format::Csv && self.gaps != before {
+            return Err("a node stopped answering, or cannot read a file".to_owned());
+        }
+        Ok(lines)
+    }
+}

@@ -1,0 +1,62 @@
+//! The provisioning log: the entries of the audit log that the doors for new devices made.
+
+use axum::{extract::State, response::Response};
+use umbel_core::audit::{Filter, Stamp};
+
+use super::model::{ProvisioningEntry, ProvisioningLog};
+use crate::{
+    api::{
+        Context,
+        audit::{self, Which},
+        input::{Paging, Parameters},
+        openapi::problems::Always,
+    },
+    auth::Scope,
+    enrolment::Door,
+    problem::Problem,
+};
+
+/// List provisioning attempts.
+///
+/// Each entry has the requester, the provisioning method and the reason for a rejection. Newest first. A caller with a device
+/// scope sees only the entries of those devices.
+#[utoipa::path(
+    get,
+    path = "/api/v1/provisioning/log",
+    operation_id = "listProvisioningLog",
+    tag = "certificates",
+    params(Which, Paging),
+    responses(
+        (status = 200, description = "A page of entries", body = ProvisioningLog,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(crate) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let filter = Filter {
+        verbs: [Door::Claim, Door::Register]
+            .map(|door| door.verb().to_owned())
+            .into(),
+        ..audit::filter(&parameters)?
+    };
+    let (before, limit) = (parameters.after(Stamp::parse)?, parameters.limit()?);
+    let page = audit::page(&context, &filter, before, limit).await?;
+    let entries = scope.only(context.backend.as_ref(), page.entries, |entry| {
+        entry.device.as_deref().unwrap_or_default()
+    });
+    let items = entries
+        .await
+        .into_iter()
+        .map(ProvisioningEntry::from)
+        .collect();
+    let (next, missing_shards) = (page.next.map(Stamp::text), audit::numbers(&page.missing));
+    Ok(parameters.page(next.as_deref(), |next| ProvisioningLog {
+        items,
+        missing_shards,
+        next,
+    }))
+}

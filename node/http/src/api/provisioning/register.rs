@@ -1,0 +1,238 @@
+//! `POST /api/v1/devices/register`: a device says who it is and gets its certificate, its configuration, and where to go.
+
+use axum::{
+    Json,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_core::{
+    device::REGISTRATION,
+    ids::{DeviceId, ShadowName},
+    json::Json as Exact,
+    provisioning::Said,
+};
+use umbel_pki::{SigningRequest, pem};
+use utoipa::ToSchema;
+
+use super::{Enrolled, Paper, Wish, attempt::Visit, enrol, key_of, signers, wrong_request};
+use crate::{
+    api::{
+        Context, body, configurations,
+        devices::{self, model::Registration},
+        openapi::problems::OnChange,
+        shadows,
+    },
+    auth::Scope,
+    problem::Problem,
+    server::layers::without_port,
+    time::Moment,
+};
+
+/// A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = RegistrationRequest)]
+pub(crate) struct Newcomer {
+    /// The device ID to register.
+    #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "edge-jetson-001")]
+    device_id: String,
+    /// A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate.
+    #[schema(required = false)]
+    csr: Option<String>,
+    /// The device type.
+    #[schema(required = false, example = "jetson_nano")]
+    device_type: Option<String>,
+    /// The location of the device.
+    #[serde(default)]
+    #[schema(required = false)]
+    location: Place,
+}
+
+/// The location that a device reports.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[schema(as = RegisteredLocation)]
+pub(crate) struct Place {
+    /// The site.
+    #[schema(required = false, example = "site-hq-001")]
+    site_id: Option<String>,
+    /// The zone within the site.
+    #[schema(required = false, example = "entrance_main")]
+    zone: Option<String>,
+}
+
+/// A provisioned device and its certificate.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Provisioned {
+    /// The device ID.
+    device_id: String,
+    /// Always `provisioned`.
+    status: &'static str,
+    /// The certificates that the device connects with.
+    certificate: Papers,
+    /// The desired configuration, as `GET /api/v1/devices/{id}/config` returns it.
+    #[schema(value_type = Object)]
+    config: Box<RawValue>,
+    /// The endpoints that the device uses next.
+    broker_endpoints: Endpoints,
+}
+
+/// The certificates for a device.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = DeviceCertificateBundle)]
+pub(crate) struct Papers {
+    /// The device certificate, as Base64-encoded PEM.
+    device_cert: String,
+    /// The CA certificates to trust, as Base64-encoded PEM.
+    ca_chain: String,
+    /// When the device certificate expires. To renew it, the device registers again with it after two thirds of its lifetime.
+    #[schema(value_type = String, format = DateTime)]
+    expires_at: Moment,
+}
+
+/// Endpoint addresses. They use the host name that the device connected to.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Endpoints {
+    /// The MQTT endpoint for the new certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, example = "mqtts://broker.site-hq.local:8883")]
+    mqtt: Option<String>,
+    /// The heartbeat endpoint, for devices without MQTT.
+    heartbeat: String,
+    /// The endpoint of the device's configuration.
+    config: String,
+    /// The endpoint of the device's record.
+    device: String,
+}
+
+/// Issue a certificate to a device.
+///
+/// A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
+/// certificate can renew it any number of times.
+#[utoipa::path(
+    post,
+    path = "/api/v1/devices/register",
+    operation_id = "registerDevice",
+    tag = "devices",
+    request_body = Newcomer,
+    responses(
+        (status = 200, description = "Renewed. The old certificate is valid until the new one is first used", body = Provisioned),
+        (status = 201, description = "The certificate was issued", body = Provisioned,
+            headers(("Location" = String, description = "The URL path"))),
+        OnChange
+    )
+)]
+pub(crate) async fn register(
+    mut visit: Visit,
+    scope: Scope,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Response {
+    let body = crate::api::faces::wire::unwrapped(body);
+    let outcome = provision(&mut visit, scope, headers, body).await;
+    visit.end(outcome)
+}
+
+async fn provision(
+    visit: &mut Visit,
+    scope: Scope,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let proof = visit.proof(&scope)?;
+    let context = &visit.context;
+    let newcomer: Newcomer = body::shape(&headers, &body)?;
+    let device = DeviceId::parse(&newcomer.device_id)
+        .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
+    visit.device = Some(device.clone());
+    let request = match &newcomer.csr {
+        Some(csr) => SigningRequest::read(csr.as_bytes()).map_err(|error| wrong_request(&error))?,
+        None => key_of(&proof)?,
+    };
+    let wish = Wish {
+        device: device.clone(),
+        paper: Paper::New {
+            request,
+            authority: None,
+        },
+        said: said(&newcomer)?,
+        door: "register",
+    };
+    let Enrolled {
+        certificate,
+        is_renewal,
+    } = enrol(&context.backend, &proof, wish).await?;
+    report(context, &device, &body).await?;
+    let config = configurations::first(context.backend.as_ref(), &device).await;
+    let signers = signers(context.backend.as_ref())?;
+    let trusted: String = signers.authorities().iter().map(pem).collect();
+    let path = format!("/api/v1/devices/{device}");
+    let host = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let host = host.unwrap_or("localhost");
+    let name = without_port(host);
+    let mqtt = signers.mqtt_port();
+    let answer = Provisioned {
+        device_id: device.as_str().to_owned(),
+        status: "provisioned",
+        certificate: Papers {
+            device_cert: BASE64.encode(&certificate.pem),
+            ca_chain: BASE64.encode(trusted),
+            expires_at: certificate.ends_at.into(),
+        },
+        config: RawValue::from_string(body::text(config))
+            .unwrap_or_else(|_never| RawValue::NULL.to_owned()),
+        broker_endpoints: Endpoints {
+            mqtt: mqtt.map(|port| format!("mqtts://{name}:{port}")),
+            heartbeat: format!("https://{host}{path}/heartbeat"),
+            config: format!("https://{host}{path}/config"),
+            device: format!("https://{host}{path}"),
+        },
+    };
+    let status = if is_renewal {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    Ok((status, [(header::LOCATION, path)], Json(answer)).into_response())
+}
+
+/// What a device says of itself, as people would.
+fn said(newcomer: &Newcomer) -> Result<Said, Problem> {
+    let zone = newcomer.location.zone.clone();
+    let zone = zone.map(|zone| ("zone".to_owned(), zone));
+    let said = Registration {
+        r#type: newcomer.device_type.clone(),
+        site: newcomer.location.site_id.clone(),
+        attributes: zone.into_iter().collect(),
+        ..Registration::default()
+    };
+    devices::described(&body::members(&said))?;
+    Ok(Said {
+        r#type: said.r#type,
+        site: said.site,
+        attributes: said.attributes,
+        ..Said::default()
+    })
+}
+
+/// Keeps everything that a device said, with every digit.
+async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(), Problem> {
+    let Exact::Object(mut facts) = body::read(body)? else {
+        return Ok(());
+    };
+    for known in ["device_id", "csr"] {
+        drop(facts.remove(known));
+    }
+    if facts.is_empty() {
+        return Ok(());
+    }
+    shadows::report(context, device, shadow(REGISTRATION), facts).await
+}
+
+fn shadow(name: &str) -> ShadowName {
+    ShadowName::parse(name).expect("our own name is one")
+}

@@ -1,0 +1,92 @@
+//! How far all rollouts are, with one question to each node.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use axum::{Extension, Json, extract::State};
+use parking_lot::Mutex;
+use serde::Serialize;
+use umbel_core::{
+    access::Reach,
+    catalog::Kind,
+    rollout::{Rollout, Rollouts},
+};
+use utoipa::ToSchema;
+
+use super::{model::RolloutStatus, sight};
+use crate::{
+    api::{Context, catalog::read, input::Parameters, openapi::problems::Always},
+    auth::{Principal, Scope},
+    problem::Problem,
+    visibility,
+};
+
+/// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
+pub(crate) type Parsed = Mutex<Rollouts>;
+
+/// Rollout filters.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `statuses` reads")]
+struct Which {
+    /// Whether to include rollouts that are done, aborted or rolled back.
+    #[param(required = false, default = false)]
+    ended: bool,
+    /// Maximum number of rollouts to return.
+    #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
+    limit: u16,
+}
+
+/// A list of rollout statuses.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RolloutStatuses {
+    /// Unfinished rollouts first, then sorted by last change, newest first.
+    items: Vec<RolloutStatus>,
+    /// The total number of rollouts, including those beyond the limit.
+    count: usize,
+}
+
+/// List the statuses of rollouts.
+///
+/// By default, the list has only unfinished rollouts.
+#[utoipa::path(
+    get,
+    path = "/api/v1/rollout-status",
+    operation_id = "listRolloutStatuses",
+    tag = "rollouts",
+    params(Which),
+    responses((status = 200, description = "The statuses", body = RolloutStatuses), Always)
+)]
+pub(super) async fn statuses(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Json<RolloutStatuses>, Problem> {
+    let (with_ended, limit) = (parameters.flag("ended")?, parameters.limit()?);
+    let mut rollouts = current(&context);
+    let hidden = visibility::hidden(context.backend.as_ref(), &scope, Kind::Rollout).await?;
+    rollouts.retain(|rollout| !hidden.contains(&rollout.name));
+    rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
+    rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
+    let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
+    let mut progress = Vec::new();
+    if let (Reach::Everything, Ok(executions)) = (sight(&principal), context.backend.executions())
+        && !shown.is_empty()
+    {
+        progress = executions.progress(&shown).await.unwrap_or_default();
+    }
+    let now = context.backend.shared_now();
+    let items = shown.iter().enumerate().map(|(at, rollout)| {
+        RolloutStatus::new(rollout, progress.get(at).map(|one| one.observed), now)
+    });
+    Ok(Json(RolloutStatuses {
+        items: items.collect(),
+        count: rollouts.len(),
+    }))
+}
+
+fn current(context: &Context) -> Vec<Arc<Rollout>> {
+    let mut parsed = context.rollouts.lock();
+    *parsed = read(context, |catalog| parsed.next(catalog, 0));
+    parsed.iter().cloned().collect()
+}

@@ -1,0 +1,497 @@
+//! Shadows: what devices are and should be. The rules of merge, delta and version are `umbel-core`'s; here its
+//! requests are built from resources and its answers taken apart.
+
+pub(crate) mod model;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+use umbel_core::{
+    ids::{DeviceId, ShadowName},
+    json::{Json as Value, Members},
+    shadow::{Origin, Reply, Request, ShadowError, Verb},
+};
+
+use self::model::{CLASSIC, Shadow, ShadowSections, ShadowWritten, Shadows};
+use super::{
+    Context, body,
+    input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
+    openapi::problems::{OnDevice, OnWrite},
+};
+use crate::{
+    audit::Change,
+    etag::{self, Preconditions},
+    limits::PAGE_MAX,
+    problem::{Kind, Problem},
+};
+
+/// How often a write begins anew after somebody else was faster.
+const ATTEMPTS: usize = 3;
+
+/// A document as the shadow service answers it. Its parts pass as they are: a number may have more digits
+/// than any type of ours.
+#[derive(Deserialize)]
+struct Accepted {
+    version: u64,
+    #[serde(default)]
+    state: Sections,
+    metadata: Option<Box<RawValue>>,
+}
+
+/// What counts of the answer to a write; the rest repeats what was sent, nulls included.
+#[derive(Deserialize)]
+struct Done {
+    version: u64,
+}
+
+#[derive(Default, Deserialize)]
+struct Sections {
+    desired: Option<Box<RawValue>>,
+    reported: Option<Box<RawValue>>,
+    delta: Option<Box<RawValue>>,
+}
+
+/// A part of a document; without members it is absent there and `{}` here.
+fn part(part: Option<Box<RawValue>>) -> Box<RawValue> {
+    part.unwrap_or_else(|| RawValue::from_string("{}".to_owned()).expect("an empty object is JSON"))
+}
+
+/// List the shadow names of a device.
+///
+/// The list is empty for an unknown device.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/shadows",
+    operation_id = "listShadows",
+    tag = "shadows",
+    params(DevicePath, Paging),
+    responses(
+        (status = 200, description = "A page of names", body = Shadows,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        OnDevice
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.only(&["limit", "cursor"], &[])?;
+    let limit = parameters.limit()?;
+    let after = parameters.after(|key| ShadowName::parse(key).ok())?;
+    let classic = classic_of(id);
+    let shows_classic = after.is_none() && read(&context, &classic).await?.is_some();
+    // A page that ended with the classic shadow goes on with the first named one.
+    let after = after.filter(|name| *name != classic.name);
+    let room = limit - usize::from(shows_classic);
+    let page = context
+        .backend
+        .list_named(&classic.id, after, room.max(1))
+        .await?;
+    let (mut items, next) = if room == 0 {
+        let is_more = !page.names.is_empty();
+        (Vec::new(), is_more.then(|| classic.name.clone()))
+    } else {
+        (page.names, page.next)
+    };
+    if shows_classic {
+        items.insert(0, classic.name);
+    }
+    let next = next.as_ref().map(ShadowName::as_str);
+    Ok(parameters.page(next, |next| Shadows {
+        items: items.into_iter().map(String::from).collect(),
+        next,
+    }))
+}
+
+/// Get a shadow and its delta.
+#[utoipa::path(
+    get,
+    path = "/api/v1/devices/{id}/shadows/{name}",
+    operation_id = "getShadow",
+    tag = "shadows",
+    params(
+        ShadowPath,
+        Consistency,
+        Unless
+    ),
+    responses(
+        (status = 200, description = "The shadow", body = Shadow,
+            headers(("ETag" = String, description = "The shadow version"))),
+        (status = 304, description = "Not modified"),
+        OnDevice
+    )
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<ShadowPath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let any_copy = parameters.may_be_stale()?;
+    let conditions = Preconditions::read(&headers)?;
+    let accepted = if any_copy {
+        read_any_copy(&context, &path).await?
+    } else {
+        read(&context, &path).await?
+    };
+    let accepted = accepted.ok_or_else(|| unknown(&path))?;
+    let tag = (header::ETAG, etag::of(accepted.version));
+    if conditions
+        .if_none_match
+        .is_some_and(|condition| condition.holds(Some(accepted.version)))
+    {
+        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+    }
+    let shadow = Shadow {
+        device: path.id.into(),
+        name: path.name.into(),
+        version: accepted.version,
+        desired: part(accepted.state.desired),
+        reported: part(accepted.state.reported),
+        delta: part(accepted.state.delta),
+        metadata: part(accepted.metadata),
+    };
+    Ok(([tag], Json(shadow)).into_response())
+}
+
+/// Update a shadow.
+///
+/// Merges the body into `desired`, `reported` or both. Creates the shadow if it does not exist.
+#[utoipa::path(
+    patch,
+    path = "/api/v1/devices/{id}/shadows/{name}",
+    operation_id = "patchShadow",
+    tag = "shadows",
+    params(
+        ShadowPath,
+        Only
+    ),
+    request_body(content = ShadowSections, content_type = "application/merge-patch+json"),
+    responses(
+        (status = 200, description = "The shadow was updated", body = ShadowWritten,
+            headers(("ETag" = String, description = "The new version"))),
+        OnWrite
+    )
+)]
+pub(super) async fn patch(
+    State(context): State<Context>,
+    Segments(path): Segments<ShadowPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let state = body::object(&headers, &body, body::MERGE_PATCH)?;
+    let current = read(&context, &path).await?;
+    let version = current.as_ref().map(|current| current.version);
+    conditions.check(version)?;
+    let version = version.filter(|_| !conditions.is_empty());
+    let before = current.map(sections).transpose()?;
+    let change = Change::patched(before.as_ref(), &state);
+    let done = write(&context, &path, state, version).await?;
+    Ok((
+        Extension(change),
+        written(StatusCode::OK, path, done.version),
+    )
+        .into_response())
+}
+
+/// Replace a shadow.
+///
+/// Replaces both `desired` and `reported`. Fields that the body omits are removed.
+#[utoipa::path(
+    put,
+    path = "/api/v1/devices/{id}/shadows/{name}",
+    operation_id = "putShadow",
+    tag = "shadows",
+    params(
+        ShadowPath,
+        Only,
+        Unless
+    ),
+    request_body = ShadowSections,
+    responses(
+        (status = 200, description = "The shadow was replaced", body = ShadowWritten,
+            headers(("ETag" = String, description = "The new version"))),
+        (status = 201, description = "The shadow was created", body = ShadowWritten,
+            headers(("ETag" = String, description = "The new version"))),
+        OnWrite
+    )
+)]
+pub(super) async fn put(
+    State(context): State<Context>,
+    Segments(path): Segments<ShadowPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let wanted = body::object(&headers, &body, body::JSON)?;
+    for attempt in 0..ATTEMPTS {
+        let current = read(&context, &path).await?;
+        let version = current.as_ref().map(|accepted| accepted.version);
+        conditions.check(version)?;
+        let status = if version.is_some() {
+            StatusCode::OK
+        } else {
+            StatusCode::CREATED
+        };
+        // Version 0 is "never written". A deleted shadow goes on counting and its number is not told, so that
+        // after one refusal, and still without a shadow, the write goes without a version.
+        let version = version.or_else(|| (attempt == 0).then_some(0));
+        let before = current.map(sections).transpose()?;
+        let state = replacement(before.as_ref(), &wanted);
+        let change = Change::patched(before.as_ref(), &state);
+        match write(&context, &path, state, version).await {
+            Ok(done) => {
+                return Ok((Extension(change), written(status, path, done.version)).into_response());
+            },
+            Err(problem) if problem.kind == Kind::PreconditionFailed => {},
+            Err(problem) => return Err(problem),
+        }
+    }
+    Err(Problem::new(Kind::Conflict)
+        .with_detail("concurrent requests keep changing this shadow: retry"))
+}
+
+/// Delete a shadow.
+///
+/// If the shadow is created again within 48 hours, its version number continues.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/devices/{id}/shadows/{name}",
+    operation_id = "deleteShadow",
+    tag = "shadows",
+    params(
+        ShadowPath,
+        Only
+    ),
+    responses((status = 204, description = "Deleted"), OnWrite)
+)]
+pub(super) async fn delete(
+    State(context): State<Context>,
+    Segments(path): Segments<ShadowPath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let mut payload = Bytes::new();
+    let current = read(&context, &path).await?;
+    let version = current.as_ref().map(|current| current.version);
+    conditions.check(version)?;
+    // What was written since is not to go with it.
+    if let Some(version) = version.filter(|_| !conditions.is_empty()) {
+        payload = format!(r#"{{"version":{version}}}"#).into();
+    }
+    let Done { .. } = ask(&context, &path, Verb::Delete, payload).await?;
+    let before = current.map(sections).transpose()?;
+    let change = Change::deleted(&before.unwrap_or_default());
+    Ok((StatusCode::NO_CONTENT, Extension(change)).into_response())
+}
+
+/// Deletes every shadow of a device, and says how many there were.
+pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize, Problem> {
+    let mut names = vec![classic_of(id.clone()).name];
+    let mut deleted = 0;
+    let mut after = None;
+    loop {
+        for name in names {
+            let path = ShadowPath {
+                id: id.clone(),
+                name,
+            };
+            match ask(context, &path, Verb::Delete, Bytes::new()).await {
+                Ok(Done { .. }) => deleted += 1,
+                Err(problem) if problem.kind == Kind::NotFound => {},
+                Err(problem) => return Err(problem),
+            }
+        }
+        let page = context.backend.list_named(id, after, PAGE_MAX).await?;
+        if page.names.is_empty() {
+            return Ok(deleted);
+        }
+        names = page.names;
+        // Once through: a device that goes on reporting is not chased.
+        after = names.last().cloned();
+    }
+}
+
+/// Merges what a device said into what it reports in a named shadow.
+pub(super) async fn report(
+    context: &Context,
+    id: &DeviceId,
+    name: ShadowName,
+    facts: Members,
+) -> Result<(), Problem> {
+    let id = id.clone();
+    let state = Members::from_iter([("reported".into(), Value::Object(facts))]);
+    let written = write(context, &ShadowPath { id, name }, state, None).await;
+    written.map(drop)
+}
+
+fn classic_of(id: DeviceId) -> ShadowPath {
+    let name = ShadowName::parse(CLASSIC).expect("the classic shadow's name is a name");
+    ShadowPath { id, name }
+}
+
+/// What a shadow says in both sections.
+fn sections(current: Accepted) -> Result<Members, Problem> {
+    let state = current.state;
+    let mut sections = Members::default();
+    for (name, section) in [("desired", state.desired), ("reported", state.reported)] {
+        if let Some(section) = section {
+            sections.insert(name, body::read(section.get().as_bytes())?);
+        }
+    }
+    Ok(sections)
+}
+
+/// The sections of an update that turns `current` into `wanted`.
+fn replacement(current: Option<&Members>, wanted: &Members) -> Members {
+    let mut state = wanted.clone();
+    let nothing = Members::default();
+    for name in ["desired", "reported"] {
+        let old = current.and_then(|current| current.get(name)?.members());
+        let old = old.unwrap_or(&nothing);
+        let section = match state.remove(name) {
+            None | Some(Value::Null) if old.is_empty() => continue,
+            None | Some(Value::Null) => Value::Null,
+            Some(Value::Object(new)) => Value::Object(Members::replacing(old, &new)),
+            // Not a section: the shadow service says so in its own words.
+            Some(other) => other,
+        };
+        state.insert(name, section);
+    }
+    state
+}
+
+async fn read(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
+    found(ask(context, path, Verb::Get, Bytes::new()).await)
+}
+
+async fn read_any_copy(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
+    let request = request(path, Verb::Get, Bytes::new());
+    let reply = context.backend.shadow_stale(&path.id, request).await?;
+    found(told(reply, path))
+}
+
+fn found<T>(told: Result<T, Problem>) -> Result<Option<T>, Problem> {
+    match told {
+        Ok(found) => Ok(Some(found)),
+        Err(problem) if problem.kind == Kind::NotFound => Ok(None),
+        Err(problem) => Err(problem),
+    }
+}
+
+async fn write(
+    context: &Context,
+    path: &ShadowPath,
+    state: Members,
+    if_version: Option<u64>,
+) -> Result<Done, Problem> {
+    let version = if_version.map_or_else(String::new, |version| format!(r#","version":{version}"#));
+    let misplaced = misplaced(&state);
+    let payload = Bytes::from(format!(r#"{{"state":{}{version}}}"#, body::text(state)));
+    let done = ask(context, path, Verb::Update, payload).await;
+    done.map_err(|mut problem: Problem| {
+        for (error, pointer) in problem.errors.iter_mut().zip(misplaced) {
+            error.pointer = pointer;
+        }
+        problem
+    })
+}
+
+/// Where the first member stands that no shadow can hold: beside the sections, not an object in place of one, or a null
+/// inside an array.
+fn misplaced(state: &Members) -> Option<String> {
+    fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
+        let below = |part: &str, value, is_inside| {
+            let pointer = format!("{pointer}/{}", body::escaped(part));
+            null_in_array(value, &pointer, is_inside)
+        };
+        match value {
+            Value::Null if is_inside => Some(pointer.to_owned()),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => None,
+            Value::Array(items) => (0..)
+                .zip(items)
+                .find_map(|(at, item): (usize, _)| below(&at.to_string(), item, true)),
+            Value::Object(members) => members
+                .iter()
+                .find_map(|(name, value)| below(name, value, is_inside)),
+        }
+    }
+
+    state.iter().find_map(|(name, section)| {
+        let pointer = format!("#/{}", body::escaped(name));
+        let is_section = matches!(name.as_ref(), "desired" | "reported")
+            && matches!(section, Value::Object(_) | Value::Null);
+        if is_section {
+            null_in_array(section, &pointer, false)
+        } else {
+            Some(pointer)
+        }
+    })
+}
+
+async fn ask<T: DeserializeOwned>(
+    context: &Context,
+    path: &ShadowPath,
+    verb: Verb,
+    payload: Bytes,
+) -> Result<T, Problem> {
+    let request = request(path, verb, payload);
+    told(context.backend.shadow(&path.id, request).await?, path)
+}
+
+fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
+    Request {
+        shadow: path.shadow(),
+        verb,
+        payload,
+        origin: Origin::Http,
+    }
+}
+
+fn told<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<T, Problem> {
+    match reply {
+        Reply::Accepted(body) => serde_json::from_slice(&body).map_err(|error| {
+            tracing::error!(%error, "cannot decode the reply of the shadow service");
+            Problem::new(Kind::Internal)
+        }),
+        Reply::Rejected(rejection) => Err(rejected(rejection.error, path)),
+    }
+}
+
+/// A shadow error as a problem.
+fn rejected(error: ShadowError, path: &ShadowPath) -> Problem {
+    let kind = match error.code {
+        400 => return Problem::invalid("#", "invalid", error.message),
+        404 => return unknown(path),
+        401 | 403 => Kind::Forbidden,
+        // A version is only ever sent for the sake of a condition.
+        409 => Kind::PreconditionFailed,
+        413 => Kind::TooLarge,
+        415 => Kind::UnsupportedMediaType,
+        429 => Kind::TooManyRequests,
+        503 => Kind::Overloaded,
+        _ => Kind::Internal,
+    };
+    Problem::new(kind).with_detail(error.message)
+}
+
+fn written(status: StatusCode, path: ShadowPath, version: u64) -> Response {
+    let body = ShadowWritten {
+        device: path.id.into(),
+        name: path.name.into(),
+        version,
+    };
+    (status, [(header::ETAG, etag::of(version))], Json(body)).into_response()
+}
+
+fn unknown(path: &ShadowPath) -> Problem {
+    Problem::not_found("shadow", path.name.as_str())
+}

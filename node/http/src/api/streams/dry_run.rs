@@ -1,0 +1,241 @@
+//! `POST /api/v1/streams/{name}/test`: what a stream makes of a message, or why nothing. Nothing is published or kept.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State, http::HeaderMap};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::Name,
+    controller::{self, SensorTopic},
+    ids::ClientId,
+    message::{Message, Qos},
+    stream::{Author, DecodeError, Decoded, F2_SENSORS, Report, Stream},
+    time::Timestamp,
+    topic::device_scope,
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{Context, body, controllers, input::Segments, openapi::problems::OnChange},
+    audit::Change,
+    auth::{Principal, Scope},
+    problem::Problem,
+    time::Moment,
+};
+
+/// Who publishes if nobody is named.
+const CLIENT: &str = "test-client";
+
+/// The path of a stream.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct StreamPath {
+    /// The name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "telemetry")]
+    name: Name,
+}
+
+/// A test message.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct StreamTrial {
+    /// The topic. For a heartbeat, use `umbel/devices/{id}/heartbeat`. Default: the stream's first topic.
+    #[schema(example = "umbel/devices/lamp/telemetry")]
+    topic: Option<String>,
+    /// The payload as text.
+    #[schema(example = "{\"watts\": 7.5}")]
+    payload: Option<String>,
+    /// The payload in Base64, instead of `payload`.
+    payload_base64: Option<String>,
+    /// The client ID of the publisher. Default: `test-client`. Policies are not checked.
+    client: Option<String>,
+}
+
+/// The result of a stream test. `device`, `metrics` and `event` come from the last report, which is usually the only one.
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct StreamTried {
+    /// The device that the values belong to.
+    device: Option<String>,
+    /// The metric values by name.
+    metrics: BTreeMap<String, f64>,
+    /// The decoded event.
+    event: Option<DecodedEvent>,
+    /// All decoded reports.
+    reports: Vec<DecodedReport>,
+    /// The first error. The result can still contain reports.
+    error: Option<String>,
+}
+
+/// The measurements of one device at one time.
+#[derive(Serialize, ToSchema)]
+pub(super) struct DecodedReport {
+    /// The device ID.
+    device: String,
+    /// The timestamp.
+    at: Moment,
+    /// The metric values by name.
+    metrics: BTreeMap<String, f64>,
+    /// The decoded event.
+    event: Option<DecodedEvent>,
+}
+
+/// An event decoded from a message.
+#[derive(Clone, Serialize, ToSchema)]
+pub(super) struct DecodedEvent {
+    /// The event kind.
+    kind: String,
+    /// The data that is stored with the event.
+    #[schema(value_type = Value)]
+    data: Box<RawValue>,
+}
+
+impl From<Report> for DecodedReport {
+    fn from(report: Report) -> Self {
+        let readings = report.readings.iter();
+        Self {
+            device: report.device.to_string(),
+            at: report.at.into(),
+            metrics: readings
+                .map(|(name, value)| (name.to_owned(), value))
+                .collect(),
+            event: report.event.and_then(|event| {
+                let data = RawValue::from_string(event.data).ok()?;
+                let kind = event.kind;
+                Some(DecodedEvent { kind, data })
+            }),
+        }
+    }
+}
+
+impl From<Decoded> for StreamTried {
+    fn from(decoded: Decoded) -> Self {
+        let reports: Vec<DecodedReport> = decoded.reports.into_iter().map(Into::into).collect();
+        let last = reports.last();
+        let device = last.map(|last| last.device.clone());
+        Self {
+            device: device.or_else(|| decoded.device.map(Into::into)),
+            metrics: last.map(|last| last.metrics.clone()).unwrap_or_default(),
+            event: last.and_then(|last| last.event.clone()),
+            error: decoded.error.as_ref().map(DecodeError::to_string),
+            reports,
+        }
+    }
+}
+
+/// Test a stream with a message.
+///
+/// Also works for a disabled stream. Nothing is published or stored.
+#[utoipa::path(
+    post,
+    path = "/api/v1/streams/{name}/test",
+    operation_id = "testStream",
+    tag = "catalog",
+    params(StreamPath),
+    request_body = StreamTrial,
+    responses((status = 200, description = "The result", body = StreamTried), OnChange)
+)]
+pub(super) async fn attempt(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(StreamPath { name }): Segments<StreamPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(Extension<Change>, Json<StreamTried>), Problem> {
+    let trial: StreamTrial = body::shape(&headers, &body)?;
+    let mut found = None;
+    context
+        .backend
+        .catalog()
+        .read(&mut |catalog| found = catalog.stream(&name));
+    let stream = found.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
+    let tried = match trial.message(&stream, context.backend.now()) {
+        Ok(message) if name.as_str() == F2_SENSORS => {
+            decode_frame(&context, &principal, &stream, &message).await?
+        },
+        Ok(message) => decode(&stream, &message),
+        Err(why) => Err(why),
+    };
+    let tried = tried.map_or_else(
+        |why| StreamTried {
+            error: Some(why),
+            ..StreamTried::default()
+        },
+        Into::into,
+    );
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+impl StreamTrial {
+    fn message(self, stream: &Stream, now: Timestamp) -> Result<Message, String> {
+        let payload = payload(self.payload, self.payload_base64)?;
+        let client = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
+        let client = client.map_err(|error| error.to_string())?;
+        let examples = stream.example_topics(client.as_str());
+        let topic = self.topic.or_else(|| examples.first().cloned());
+        Ok(Message {
+            publisher: Some(client),
+            ..Message::from_cluster(
+                topic.unwrap_or_default(),
+                payload.into(),
+                Qos::AtMostOnce,
+                now,
+            )
+        })
+    }
+}
+
+/// The payload of a message that is tried.
+pub(crate) fn payload(text: Option<String>, encoded: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, encoded) {
+        (Some(_), Some(_)) => {
+            Err("`payload` and `payload_base64` are mutually exclusive".to_owned())
+        },
+        (None, Some(encoded)) => {
+            let decoded = STANDARD.decode(encoded);
+            decoded.map_err(|error| format!("`payload_base64` is not valid base64: {error}"))
+        },
+        (text, None) => Ok(text.unwrap_or_default().into_bytes()),
+    }
+}
+
+/// By the metadata of controllers as it is now.
+pub(crate) async fn decode_frame(
+    context: &Context,
+    principal: &Principal,
+    stream: &Stream,
+    message: &Message,
+) -> Result<Result<Decoded, String>, Problem> {
+    Scope(principal.rights.reach(Area::Devices, Verb::Read))
+        .require_whole("the controller tables")?;
+    let Some(topic) = SensorTopic::parse(&message.topic) else {
+        let example = "tele/f2-02005e1000a1/sensor-mode/J1/sensor-1";
+        return Ok(Err(format!(
+            "the stream does not match this topic; it matches topics such as `{example}`"
+        )));
+    };
+    let store = controllers::store(context)?;
+    let frame = store.look(|snapshot| {
+        controller::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
+    });
+    Ok(Ok(frame.await?.decoded))
+}
+
+fn decode(stream: &Stream, message: &Message) -> Result<Decoded, String> {
+    let is_heartbeat = stream.takes_heartbeats() && message.topic.ends_with("/heartbeat");
+    let decoded = match device_scope(&message.topic).filter(|_| is_heartbeat) {
+        Some(device) => Some(stream.take_heartbeat(&device, message)),
+        None => stream.take(message, Author::Trusted),
+    };
+    decoded.ok_or_else(|| {
+        format!(
+            "the stream does not match this topic; it matches topics such as `{}`",
+            stream
+                .example_topics(message.publisher.as_ref().map_or(CLIENT, ClientId::as_str))
+                .join("`, `")
+        )
+    })
+}

@@ -1,0 +1,82 @@
+//! What a login page needs beside the password: which other ways in there are, and the way in by a link.
+
+use axum::{Extension, Json, extract::State, http::HeaderMap, response::Response};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{
+    login::{agent, come_in},
+    model::Me,
+};
+use crate::{
+    api::{
+        Context, body,
+        openapi::problems::{Always, OnLogin},
+    },
+    auth::{LinkLogin, Secret},
+    problem::Problem,
+    server::Origin,
+};
+
+/// The login methods that are available in addition to passwords.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct LoginMethods {
+    /// Whether `/api/v1/login/oidc` redirects to an identity provider.
+    oidc: bool,
+}
+
+/// The code of a login link.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LoginCode {
+    /// The text after `#code=` in the link.
+    #[schema(format = Password)]
+    code: String,
+}
+
+/// List the available login methods.
+#[utoipa::path(
+    get,
+    path = "/api/v1/login",
+    operation_id = "getLoginMethods",
+    tag = "people",
+    security(()),
+    responses((status = 200, description = "The login methods", body = LoginMethods), Always)
+)]
+pub(crate) async fn methods(State(context): State<Context>) -> Json<LoginMethods> {
+    let oidc = context.gatekeeper.has_provider();
+    Json(LoginMethods { oidc })
+}
+
+/// Log in with the link that `umbel dev` prints.
+///
+/// A link works once, within one hour, and only on the node that it names.
+#[utoipa::path(
+    post,
+    path = "/api/v1/login/link",
+    operation_id = "loginByLink",
+    tag = "people",
+    security(()),
+    request_body = LoginCode,
+    responses(
+        (status = 200, description = "Logged in", body = Me,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
+        OnLogin
+    )
+)]
+pub(crate) async fn login(
+    State(context): State<Context>,
+    Extension(Origin(address)): Extension<Origin>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let LoginCode { code } = body::shape(&headers, &body)?;
+    let login = LinkLogin {
+        code: Secret::new(code),
+        address,
+        agent: agent(&headers),
+    };
+    let new = context.gatekeeper.login_by_link(login).await?;
+    Ok(come_in(&context, &new, Json(Me::of_session(&new.session))))
+}

@@ -1,0 +1,156 @@
+//! Who asks, as our API shows it.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use umbel_core::{
+    access::{Area, Reach, Rights, Verb},
+    time::Timestamp,
+};
+use utoipa::ToSchema;
+
+use crate::{
+    auth::{Principal, Proof, Session, SessionView},
+    time::Moment,
+};
+
+/// The identity and permissions of the caller.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Me {
+    /// A user (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
+    #[schema(example = "anna")]
+    name: String,
+    /// The authentication method.
+    by: How,
+    /// The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    csrf: Option<String>,
+    /// When the session expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ends_at: Option<Moment>,
+    /// The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
+    /// all permissions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) key_file: Option<String>,
+    /// The `read`, `write` and `delete` permissions by area. Each value is the query of the device scope, or `*` for all devices.
+    #[schema(example = json!({"devices": {"read": "*", "write": "site:hq"}}))]
+    rights: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+/// An authentication method.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = AuthenticationMethod)]
+pub(crate) enum How {
+    /// A session cookie.
+    Session,
+    /// An API token.
+    Token,
+    /// A device certificate.
+    Certificate,
+    /// Local access from this machine.
+    Local,
+    /// No authentication.
+    Nothing,
+}
+
+impl From<&Proof> for How {
+    fn from(proof: &Proof) -> Self {
+        match proof {
+            Proof::Session(_) => Self::Session,
+            Proof::Token(_) => Self::Token,
+            Proof::Certificate(_) => Self::Certificate,
+            Proof::Local => Self::Local,
+            Proof::Nothing => Self::Nothing,
+        }
+    }
+}
+
+impl Me {
+    pub(crate) fn new(
+        principal: &Principal,
+        csrf: Option<&str>,
+        ends_at: Option<Timestamp>,
+    ) -> Self {
+        Self {
+            name: principal.name.as_ref().to_owned(),
+            by: How::from(&principal.by),
+            csrf: csrf.map(str::to_owned),
+            ends_at: ends_at.map(Moment),
+            key_file: None,
+            rights: rights(&principal.rights),
+        }
+    }
+
+    pub(crate) fn of_session(session: &Session) -> Self {
+        Self::new(
+            &session.principal,
+            Some(&session.csrf),
+            Some(session.ends_at),
+        )
+    }
+}
+
+fn rights(rights: &Rights) -> BTreeMap<String, BTreeMap<String, String>> {
+    let reach = |area, verb| match rights.reach(area, verb) {
+        Reach::Nothing => None,
+        Reach::Devices(devices) => Some(devices.to_string()),
+        Reach::Everything => Some("*".to_owned()),
+    };
+    let areas = Area::all().map(|area| {
+        let verbs = Verb::ALL.into_iter();
+        let verbs = verbs.filter_map(|verb| Some((verb.word().to_owned(), reach(area, verb)?)));
+        (area.word().to_owned(), verbs.collect::<BTreeMap<_, _>>())
+    });
+    areas.filter(|(_, verbs)| !verbs.is_empty()).collect()
+}
+
+/// A login session.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct LoginSession {
+    /// The public ID of the session.
+    id: String,
+    /// The user name.
+    user: String,
+    /// The client address at login.
+    address: Option<String>,
+    /// The user agent of the client.
+    agent: Option<String>,
+    /// When the session began.
+    made_at: Moment,
+    /// When the session expires.
+    ends_at: Moment,
+    /// Whether this is the session of the current request.
+    is_this: bool,
+}
+
+impl LoginSession {
+    pub(crate) fn new(session: &SessionView, is_this: bool) -> Self {
+        Self {
+            id: session.id.as_str().to_owned(),
+            user: session.user.as_str().to_owned(),
+            address: session.address.map(|address| address.to_string()),
+            agent: session.agent.clone(),
+            made_at: session.made_at.into(),
+            ends_at: session.ends_at.into(),
+            is_this,
+        }
+    }
+}
+
+/// The login sessions of a user, at most 20.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct LoginSessions {
+    /// The sessions, sorted by ID.
+    pub(crate) items: Vec<LoginSession>,
+}
+
+/// A page of the login sessions of all users.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct UserSessions {
+    /// The sessions, sorted by ID.
+    pub(crate) items: Vec<LoginSession>,
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) next: Option<String>,
+}

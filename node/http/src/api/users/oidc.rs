@@ -1,0 +1,207 @@
+//! The way in for people whom an identity provider knows (OpenID Connect).
+
+use axum::{
+    Extension,
+    extract::State,
+    http::{Extensions, HeaderMap, HeaderValue, StatusCode, header},
+    response::{Html, IntoResponse, Response},
+};
+
+use umbel_core::{
+    catalog::{Kind as Resource, Name, User},
+    json::{Json as Value, Members},
+};
+
+use super::login::{agent, come_in};
+use crate::{
+    api::{Context, input::Parameters, openapi::problems::OnProvider},
+    audit::Change,
+    auth::{Callback, Denied, LoginCookie, Principal, Secret, is_own},
+    problem::{Kind, Problem},
+    server::Origin,
+};
+
+/// Where somebody goes on who did not say where.
+const AFTERWARDS: &str = "/api/v1/me";
+
+/// The redirect target after a login.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+pub(crate) struct Afterwards {
+    /// The path on this server to open after the login.
+    #[param(required = false, pattern = "^/", default = "/api/v1/me")]
+    return_to: String,
+}
+
+/// The callback parameters from the identity provider. Other parameters are allowed.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `Parameters` reads")]
+pub(crate) struct Returning {
+    /// The authorization code.
+    #[param(required = false)]
+    code: String,
+    /// Identifies the login attempt.
+    #[param(required = false)]
+    state: String,
+    /// The error code, if the provider returned no authorization code.
+    #[param(required = false)]
+    error: String,
+    /// A description of the error.
+    #[param(required = false)]
+    error_description: String,
+}
+
+/// Start an OpenID Connect login.
+///
+/// Redirects the browser to the identity provider.
+#[utoipa::path(
+    get,
+    path = "/api/v1/login/oidc",
+    operation_id = "authorize",
+    tag = "people",
+    security(()),
+    params(Afterwards),
+    responses(
+        (status = 303, description = "A redirect to the identity provider",
+            headers(("Location" = String, description = "The provider's login page"))),
+        OnProvider
+    )
+)]
+pub(crate) async fn authorize(
+    State(context): State<Context>,
+    headers: HeaderMap,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let path = parameters.one("return_to").unwrap_or(AFTERWARDS);
+    if !is_own(path) {
+        let detail = "must be a path of this server, such as /devices";
+        return Err(Problem::invalid("query:return_to", "foreign", detail));
+    }
+    let origin = context.origin(&headers)?;
+    let authorization = context.gatekeeper.authorize(origin).await?;
+    let cookie = LoginCookie {
+        state: authorization.state,
+        secret: authorization.secret,
+        path: path.to_owned(),
+    };
+    let place = HeaderValue::try_from(authorization.url);
+    let place = place.map_err(|_odd| Problem::new(Kind::IdentityProvider))?;
+    let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response();
+    let cookie = cookie.set().map(|cookie| (header::SET_COOKIE, cookie));
+    response.headers_mut().extend(cookie);
+    Ok(response)
+}
+
+/// Complete an OpenID Connect login.
+///
+/// The identity provider redirects the browser here. Starts a session.
+#[utoipa::path(
+    get,
+    path = "/api/v1/login/oidc/callback",
+    operation_id = "callback",
+    tag = "people",
+    security(()),
+    params(Returning),
+    responses(
+        (status = 200, description = "Logged in. Opens the page where login began", content_type = "text/html", body = String,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
+        OnProvider
+    )
+)]
+pub(crate) async fn callback(
+    State(context): State<Context>,
+    Extension(Origin(address)): Extension<Origin>,
+    headers: HeaderMap,
+    parameters: Parameters,
+) -> Response {
+    let came = come_back(&context, address, &headers, &parameters).await;
+    let mut response = came.unwrap_or_else(IntoResponse::into_response);
+    // A login is begun once and ended once.
+    let headers = response.headers_mut();
+    let forget = parameters.one("state").and_then(LoginCookie::forget);
+    headers.extend(forget.map(|cookie| (header::SET_COOKIE, cookie)));
+    response
+}
+
+async fn come_back(
+    context: &Context,
+    address: std::net::IpAddr,
+    headers: &HeaderMap,
+    parameters: &Parameters,
+) -> Result<Response, Problem> {
+    let origin = context.origin(headers)?;
+    if let Some(error) = parameters.one("error") {
+        let words = parameters.one("error_description").unwrap_or_default();
+        let detail = format!("the identity provider rejected the login: {error} {words}");
+        return Err(Problem::new(Kind::Unauthorized).with_detail(detail.trim_end()));
+    }
+    let missing = |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
+    let said = |name: &str| parameters.one(name).ok_or_else(|| missing(name));
+    let begun = LoginCookie::read(headers, said("state")?).ok_or_else(|| {
+        let why = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
+        Denied::Unproven(why.into())
+    })?;
+    let callback = Callback {
+        code: Secret::new(said("code")?),
+        state: said("state")?.to_owned(),
+        secret: begun.secret,
+        origin,
+        address,
+        agent: agent(headers),
+    };
+    match context.gatekeeper.callback(callback).await {
+        Ok(new) => {
+            let roles = Change::created(&roles(context, &new.session.principal.name));
+            let answer = (Extension(roles), Html(onwards(&begun.path)));
+            Ok(come_in(context, &new, answer))
+        },
+        Err(denied) => {
+            let mut claimed = Extensions::new();
+            if let Denied::Unwelcome { who, .. } = &denied {
+                claimed.insert(Principal::claimed(who));
+            }
+            let mut response = Problem::from(denied).into_response();
+            response.extensions_mut().extend(claimed);
+            Ok(response)
+        },
+    }
+}
+
+/// What the provider's word made of somebody, for the audit log: nobody else has said it.
+fn roles(context: &Context, user: &str) -> Members {
+    let mut roles = Vec::new();
+    if let Ok(name) = Name::parse(user) {
+        context.backend.catalog().read(&mut |catalog| {
+            let user = catalog.get(Resource::User, &name);
+            roles = user.map_or_else(Vec::new, |user| User::of(user).roles);
+        });
+    }
+    let roles = roles.iter().map(|role| Value::Text(role.as_str().into()));
+    Members::from_iter([("roles".into(), Value::Array(roles.collect()))])
+}
+
+/// A page that goes on by itself. The browser sends the cookie of a session only where one of our own pages leads; a redirect
+/// from here would still count as the provider's.
+fn onwards(path: &str) -> String {
+    let path = path.replace('&', "&amp;");
+    format!(
+        "<!doctype html><title>Umbel</title><meta http-equiv=\"refresh\" content=\"0;url={path}\"><a href=\"{path}\">Go on</a>\n"
+    )
+}
+
+impl Context {
+    /// How a browser calls this server. What it keeps of a login, it keeps for HTTPS.
+    fn origin(&self, headers: &HeaderMap) -> Result<String, Problem> {
+        if !self.is_secure {
+            let detail = "login with an identity provider requires the HTTPS listener: see [api]";
+            return Err(Problem::new(Kind::NotFound).with_detail(detail));
+        }
+        let host = headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok());
+        let host = host.ok_or_else(|| Problem::header("Host"))?;
+        Ok(format!("https://{host}"))
+    }
+}

@@ -1,0 +1,240 @@
+//! Which certificates and [groups](crate::aws::groups::policies) have which policies.
+
+use axum::{
+    Extension,
+    http::{HeaderMap, HeaderValue},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+use umbel_actors::CertificateError;
+use umbel_core::{
+    access::{Area, Grant, Verb},
+    certificate::{Certificate, CertificateId, Conflict, Filter},
+    time::Timestamp,
+};
+
+use super::{found, listed, name};
+use crate::aws::{
+    call::Call,
+    certificates::{self, known},
+    error::{AwsError, Exception},
+    groups::policies as groups,
+    input::{Parameters, Segment},
+    pagination::{Marked, marker},
+    wire::{answer, shape},
+};
+use crate::{
+    audit::{About, Change},
+    certificates::Refused,
+    policies::{self, Changed},
+};
+
+/// Where the older calls name the certificate, and one of them the policy.
+const PRINCIPAL: &str = "x-amzn-iot-principal";
+const POLICY: &str = "x-amzn-iot-policy";
+
+/// What `AttachPolicy` and `DetachPolicy` say.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Target {
+    target: String,
+}
+
+/// `AttachPolicy`. The same again changes nothing.
+pub(crate) async fn attach(
+    call: Call,
+    Segment(policy): Segment,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    let Target { target } = shape(&body)?;
+    give(&call, &policy, &target).await
+}
+
+/// `AttachPrincipalPolicy`.
+pub(crate) async fn attach_to_principal(
+    call: Call,
+    Segment(policy): Segment,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    give(&call, &policy, header(&headers, PRINCIPAL)?).await
+}
+
+/// `DetachPolicy`. A policy that is not attached, or is not there, is detached already.
+pub(crate) async fn detach(
+    call: Call,
+    Segment(policy): Segment,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    let Target { target } = shape(&body)?;
+    take(&call, &policy, &target).await
+}
+
+/// `DetachPrincipalPolicy`.
+pub(crate) async fn detach_from_principal(
+    call: Call,
+    Segment(policy): Segment,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    take(&call, &policy, header(&headers, PRINCIPAL)?).await
+}
+
+/// `ListAttachedPolicies`.
+pub(crate) async fn of_target(
+    call: Call,
+    Segment(target): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    attached(&call, &target, &parameters).await
+}
+
+/// `ListPrincipalPolicies`.
+pub(crate) async fn of_principal(
+    call: Call,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    attached(&call, header(&headers, PRINCIPAL)?, &parameters).await
+}
+
+/// `ListTargetsForPolicy`.
+pub(crate) async fn targets(
+    call: Call,
+    Segment(policy): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    // Groups come first. A marker names one of them, or a certificate.
+    let marked = Marked::<String>::read(&parameters)?;
+    let is_among_groups = marked
+        .after
+        .as_ref()
+        .is_none_or(|(_, last)| groups::target(last).is_some());
+    let (mut targets, rest) = if is_among_groups {
+        let all = groups::holders(&call, &name(&policy)?);
+        let (some, _) = marked.page(all, String::clone, |_| Timestamp::default());
+        let rest = Marked {
+            limit: marked.limit - some.len(),
+            is_ascending: None,
+            after: None,
+        };
+        (some, rest)
+    } else {
+        (Vec::new(), Marked::read(&parameters)?)
+    };
+    let next = if rest.limit == 0 {
+        targets
+            .last()
+            .map(|last| marker(Timestamp::default(), last))
+    } else {
+        let (certificates, next) = holders(&call, &policy, rest).await?;
+        targets.extend(certificates);
+        next
+    };
+    let page = answer(json!({ "targets": targets, "nextMarker": next }));
+    Ok((Extension(Change::Nothing), page).into_response())
+}
+
+/// `ListPolicyPrincipals`.
+pub(crate) async fn principals(
+    call: Call,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let policy = header(&headers, POLICY)?;
+    let (arns, next) = holders(&call, policy, Marked::read(&parameters)?).await?;
+    Ok(answer(json!({ "principals": arns, "nextMarker": next })))
+}
+
+async fn give(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+    call.may(Verb::Write, Area::Certificates)?;
+    let policy = name(policy)?;
+    found(call, &policy)?;
+    if let Some(group) = groups::target(target) {
+        return groups::set(call, group, &policy, true).await;
+    }
+    let one = certificate(call, Verb::Write, target).await?;
+    call.grantor().attachment(&one, &policy)?;
+    let (backend, by) = (call.backend.as_ref(), call.principal.name.as_ref());
+    let changed = policies::attach(backend, one.id, &policy, by).await;
+    changed.map(|changed| done(&changed)).map_err(refused)
+}
+
+async fn take(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
+    if let Some(group) = groups::target(target) {
+        return groups::set(call, group, &name(policy)?, false).await;
+    }
+    let one = certificate(call, Verb::Write, target).await?;
+    let policy = name(policy)?;
+    call.grantor().check(Grant::Detach(&policy))?;
+    let changed = policies::detach(call.backend.as_ref(), one.id, &policy).await;
+    changed.map(|changed| done(&changed)).map_err(refused)
+}
+
+async fn attached(
+    call: &Call,
+    target: &str,
+    parameters: &Parameters,
+) -> Result<Response, AwsError> {
+    let names = match groups::target(target) {
+        Some(group) => groups::of_group(call, group, parameters.flag("recursive")?)?,
+        None => certificate(call, Verb::Read, target).await?.policies,
+    };
+    let page = listed(call, parameters, names)?;
+    // Some of these calls ask with POST.
+    Ok((Extension(Change::Nothing), page).into_response())
+}
+
+/// A page of the ARNs of certificates that have a policy.
+async fn holders(
+    call: &Call,
+    policy: &str,
+    marked: Marked<CertificateId>,
+) -> Result<(Vec<String>, Option<String>), AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let policy = name(policy)?;
+    found(call, &policy)?;
+    let filter = Filter {
+        policy: Some(policy),
+        ..Filter::default()
+    };
+    let page = certificates::page(call, &scope, marked, filter);
+    let (holders, next) = page.await?;
+    let holders = holders.iter();
+    let holders = holders.map(|one| call.arn("cert", &one.id.to_string()));
+    Ok((holders.collect(), next))
+}
+
+/// The certificate that an ARN names.
+async fn certificate(call: &Call, verb: Verb, target: &str) -> Result<Certificate, AwsError> {
+    let scope = call.may(verb, Area::Certificates)?;
+    let Some((_, id)) = target.split_once(":cert/") else {
+        let why = format!(
+            "{target} is not the ARN of a certificate or thing group: other policy targets are not supported"
+        );
+        return Err(AwsError::invalid(why));
+    };
+    known(call, &scope, id).await
+}
+
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a str, AwsError> {
+    let value = headers.get(name).map(HeaderValue::to_str);
+    let value = value.and_then(Result::ok);
+    value.ok_or_else(|| AwsError::invalid(format!("the header {name} is missing")))
+}
+
+fn done(changed: &Changed) -> Response {
+    let change = policies::said(changed);
+    let mut done = (Extension(change), answer(json!({}))).into_response();
+    if let Some(device) = changed.1.device.clone() {
+        done.extensions_mut().insert(About(device));
+    }
+    done
+}
+
+fn refused(why: Refused) -> AwsError {
+    if let Refused::Certificate(CertificateError::Conflict(Conflict::TooLarge(_))) = &why {
+        return AwsError::new(Exception::LimitExceeded, why.to_string());
+    }
+    certificates::refused(why)
+}

@@ -1,0 +1,153 @@
+//! Versions of policies: up to five, of which one holds.
+
+use axum::{
+    extract::{FromRequestParts, Path},
+    http::request::Parts,
+    response::Response,
+};
+use bytes::Bytes;
+use serde_json::json;
+use umbel_core::{
+    access::Verb,
+    catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members},
+};
+
+use super::{AREA, Wanted, document, found, name};
+use crate::{
+    aws::{
+        call::Call,
+        catalog::POLICIES,
+        error::{AwsError, Exception},
+        input::{Parameters, Segment},
+        wire::{answer, shape},
+    },
+    catalog::Refused,
+};
+
+/// The version that a path names.
+pub(crate) struct Named(Name, u64);
+
+impl<S: Send + Sync> FromRequestParts<S> for Named {
+    type Rejection = AwsError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
+        let path = Path::<(String, String)>::from_request_parts(parts, state).await;
+        let Ok(Path((policy, version))) = path else {
+            return Err(AwsError::invalid("the path is not UTF-8"));
+        };
+        let number = version.parse();
+        let number =
+            number.map_err(|_foreign| AwsError::invalid("policyVersionId must be a number"))?;
+        Ok(Self(name(&policy)?, number))
+    }
+}
+
+/// `CreatePolicyVersion`.
+pub(crate) async fn create(
+    call: Call,
+    Segment(text): Segment,
+    parameters: Parameters,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    call.may(Verb::Write, AREA)?;
+    let wanted: Wanted = shape(&body)?;
+    let (name, is_default) = (name(&text)?, parameters.flag("setAsDefault")?);
+    let document = wanted.policy_document;
+    let add = catalog::Verb::Revise(Revise::Add {
+        document: document.clone(),
+        is_default,
+    });
+    let added = POLICIES.try_change(&call, &name, add, None).await;
+    added.map_err(|why| {
+        if let Refused::Rejected(Rejected::Full { max, .. }) = &why
+            && *max == VERSIONS_MAX
+        {
+            let why =
+                format!("The policy {name} already has the maximum number of versions ({max})");
+            return AwsError::new(Exception::VersionsLimitExceeded, why);
+        }
+        POLICIES.refused(&call, why)
+    })?;
+    let (_, versions) = found(&call, &name)?;
+    let said = members(&document).unwrap_or_default();
+    // Numbers rise: of several that say the same this is the latest.
+    let mut latest = versions.all.iter().rev();
+    let made = latest.find(|(_, version)| version.document == said);
+    Ok(answer(json!({
+        "policyArn": call.arn("policy", &text),
+        "policyDocument": document,
+        "policyVersionId": made.map(|(number, _)| number.to_string()),
+        "isDefaultVersion": is_default,
+    })))
+}
+
+/// `GetPolicyVersion`.
+pub(crate) async fn get(call: Call, Named(name, number): Named) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
+    let (revision, versions) = found(&call, &name)?;
+    let version = versions.all.get(&number);
+    let version = version.ok_or_else(|| unknown(&name, number))?;
+    Ok(answer(json!({
+        "policyArn": call.arn("policy", name.as_str()),
+        "policyName": name.as_str(),
+        "policyDocument": document(version),
+        "policyVersionId": number.to_string(),
+        "isDefaultVersion": number == versions.default,
+        "creationDate": version.made_at.seconds(),
+        "lastModifiedDate": version.made_at.seconds(),
+        "generationId": revision.to_string(),
+    })))
+}
+
+/// `ListPolicyVersions`, the latest first.
+pub(crate) async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
+    call.may(Verb::Read, AREA)?;
+    let (_, versions) = found(&call, &name(&text)?)?;
+    let shown = versions.all.iter().rev().map(|(number, version)| {
+        json!({
+            "versionId": number.to_string(),
+            "isDefaultVersion": *number == versions.default,
+            "createDate": version.made_at.seconds(),
+        })
+    });
+    let shown: Vec<_> = shown.collect();
+    Ok(answer(json!({ "policyVersions": shown })))
+}
+
+/// `SetDefaultPolicyVersion`. Connections go on under it.
+pub(crate) async fn choose(call: Call, named: Named) -> Result<Response, AwsError> {
+    call.may(Verb::Write, AREA)?;
+    revised(&call, named, Revise::Choose).await
+}
+
+/// `DeletePolicyVersion`. The default one stays.
+pub(crate) async fn delete(call: Call, named: Named) -> Result<Response, AwsError> {
+    call.may(Verb::Delete, AREA)?;
+    revised(&call, named, Revise::Remove).await
+}
+
+async fn revised(
+    call: &Call,
+    Named(name, number): Named,
+    how: fn(u64) -> Revise,
+) -> Result<Response, AwsError> {
+    let verb = catalog::Verb::Revise(how(number));
+    let revised = POLICIES.try_change(call, &name, verb, None).await;
+    revised.map_err(|why| {
+        // Nothing but the number can be wrong.
+        if matches!(why, Refused::Rejected(Rejected::Invalid(_))) {
+            return unknown(&name, number);
+        }
+        if matches!(why, Refused::Rejected(Rejected::InUse { .. })) {
+            let why = "Cannot delete the default version of a policy";
+            return AwsError::new(Exception::DeleteConflict, why);
+        }
+        POLICIES.refused(call, why)
+    })?;
+    Ok(answer(json!({})))
+}
+
+fn unknown(name: &Name, number: u64) -> AwsError {
+    let why = format!("Policy version not found (name={name}, version={number})");
+    AwsError::not_found(why)
+}

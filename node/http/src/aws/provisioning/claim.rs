@@ -1,0 +1,43 @@
+//! A certificate with which somebody brings new devices in by hand: good for minutes, and for one template.
+
+use axum::response::Response;
+use serde_json::json;
+use umbel_core::{
+    access::{Area, Grant, Verb},
+    catalog::Template,
+};
+
+use super::{found, named, unsigned};
+use crate::aws::{
+    call::Call,
+    catalog::TEMPLATES,
+    error::{AwsError, Exception},
+    input::Segment,
+    wire::answer,
+};
+
+/// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.
+pub(super) async fn create(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    if !call.may(Verb::Write, Area::Devices)?.is_whole() {
+        let why = "a claim can provision any new device: use credentials without a device scope";
+        return Err(AwsError::new(Exception::Forbidden, why));
+    }
+    let name = named(&name)?;
+    found(&call, &name)?;
+    if let Some(template) = TEMPLATES
+        .find(&call, &name)
+        .and_then(|one| Template::of(&one))
+    {
+        call.grantor().check(Grant::Claim(&template))?;
+    }
+    let signers = call.backend.enrolment();
+    let signers =
+        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let claim = signers.claim(&name).map_err(unsigned)?;
+    Ok(answer(json!({
+        "certificateId": claim.id.to_string(),
+        "certificatePem": claim.pem,
+        "keyPair": { "PublicKey": claim.keys.public, "PrivateKey": claim.keys.private },
+        "expiration": claim.ends_at.seconds(),
+    })))
+}

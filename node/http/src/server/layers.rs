@@ -1,0 +1,448 @@
+//! What every request passes, whichever API it is for: request id, bounds, timeouts, contained panics, errors
+//! in the words of that API, counters.
+//!
+//! The body is read here, whole and bounded, before a handler runs: 413 and 408 come from one place and a
+//! handler never waits for a client. Only events and their files are read by their handlers ([`streamed_body`]).
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{DefaultBodyLimit, Request, State},
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
+    middleware::{self, Next},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use tokio::time::{Instant, timeout};
+use umbel_core::quota::Quota;
+
+use super::{
+    Role, Seat,
+    quota::{Permit, Pool, Requester, Shares},
+    streamed_body,
+};
+use crate::{
+    api::Dialect,
+    aws::{AwsError, unknown_operation},
+    limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
+    metrics as names,
+    problem::{self, Kind, Problem},
+};
+
+const REQUEST_ID: &str = "x-request-id";
+const AMZN_REQUEST_ID: &str = "x-amzn-requestid";
+/// What we answer is data: a browser that shows it as a page runs and loads nothing, and no other page frames it.
+const NO_PAGE: &str = "default-src 'none'; frame-ancestors 'none'";
+const PROBES: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+
+/// The id of the request being answered, for handlers that log.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestId(pub(crate) Arc<str>);
+
+/// Bounds and counters shared by all requests of one router.
+#[derive(Debug)]
+struct Edge {
+    role: Role,
+    limits: Limits,
+    slots: Arc<Pool>,
+    seed: RandomState,
+    count: AtomicU64,
+}
+
+/// Puts the edge around a router.
+pub(crate) fn around(router: Router, role: Role, limits: &Limits) -> Router {
+    let edge = Arc::new(Edge {
+        role,
+        limits: limits.clone(),
+        slots: Arc::new(Pool::new(
+            Shares::new(Quota::Requests, limits.quotas.requests),
+            (limits.requests_max, limits.quotas.reserved_requests),
+            "too many requests at once",
+        )),
+        seed: RandomState::new(),
+        count: AtomicU64::new(0),
+    });
+    router
+        .fallback(async move |request: Request| {
+            if let Some(page) = crate::console::not_found_page(role, &request) {
+                return page;
+            }
+            match unknown_operation(&request).filter(|_| role == Role::Aws) {
+                Some(unknown) => unknown.into_response(),
+                None => Problem::new(Kind::NotFound)
+                    .with_detail("there is no such path")
+                    .into_response(),
+            }
+        })
+        .method_not_allowed_fallback(async || Problem::new(Kind::MethodNotAllowed))
+        // The body is bounded before any extractor sees it.
+        .layer(DefaultBodyLimit::disable())
+        .layer(middleware::from_fn_with_state(edge, pass))
+}
+
+async fn pass(State(edge): State<Arc<Edge>>, mut request: Request, next: Next) -> Response {
+    let started = Instant::now();
+    let id = edge.request_id(request.headers());
+    let asked = request.method().clone();
+    let dialect = request.extensions().get::<Dialect>().copied();
+    request.extensions_mut().insert(RequestId(Arc::clone(&id)));
+    let answer = match Box::pin(edge.answer(request, next, &id)).await {
+        Ok(response) => response,
+        Err(problem) => problem.into_response(),
+    };
+    // No Strict-Transport-Security: it would hold for every port of the host, also for our listeners without TLS.
+    let response = edge.finish(problem::retried(answer, &asked), &id, dialect);
+    count(edge.role, &asked, response.status());
+    metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
+        .record(started.elapsed().as_secs_f64());
+    response
+}
+
+/// Counts a request that was answered.
+pub(crate) fn count(role: Role, method: &Method, status: StatusCode) {
+    let (method, status) = (method_label(method), status_label(status));
+    metrics::counter!(names::REQUESTS, "listener" => role.label(), "method" => method, "status" => status)
+        .increment(1);
+}
+
+impl Edge {
+    /// The client's request id if it is fit to be printed, otherwise one of ours.
+    fn request_id(&self, headers: &HeaderMap) -> Arc<str> {
+        let given = headers
+            .get(REQUEST_ID)
+            .and_then(|value| value.to_str().ok())
+            .filter(|text| {
+                (1..=REQUEST_ID_BYTES_MAX).contains(&text.len())
+                    && text.bytes().all(|byte| byte.is_ascii_graphic())
+            });
+        if let Some(text) = given {
+            return Arc::from(text);
+        }
+        // Unique is enough; keyed hashing of a counter only keeps nodes from colliding.
+        let count = self.count.fetch_add(1, Ordering::Relaxed);
+        Arc::from(format!("{:016x}", self.seed.hash_one(count)))
+    }
+
+    async fn answer(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+        let (mut parts, body) = request.into_parts();
+        if header_bytes(&parts) > self.limits.header_bytes_max {
+            return Err(Problem::new(Kind::HeadersTooLarge));
+        }
+        let is_probe = PROBES.contains(&parts.uri.path());
+        if self.limits.local_names_only && !is_probe && !is_local(&parts.uri, &parts.headers) {
+            return Err(Problem::new(Kind::Forbidden).with_detail(
+                "the Host header must be an IP address or localhost; see `open_to_network` in [http]",
+            ));
+        }
+        let _slot = self.slot(&mut parts).await?;
+        if streamed_body::is_streamed(&parts) {
+            return self
+                .stream(Request::from_parts(parts, body), next, id)
+                .await;
+        }
+        let body = self.read(&parts, body).await?;
+        let request = Request::from_parts(parts, Body::from(body));
+        Self::run(request, next, id, self.limits.answer_timeout).await
+    }
+
+    /// Has a handler read the body itself.
+    async fn stream(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
+        // Who waits to be told to go on may have sent nothing.
+        let is_waiting = request.headers().contains_key(header::EXPECT);
+        let (parts, body) = request.into_parts();
+        let (lent, body) = streamed_body::Lent::new(body, self.limits.body_timeout);
+        let request = Request::from_parts(parts, body);
+        let answer = Self::run(request, next, id, streamed_body::STREAMED_WITHIN).await;
+        let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;
+        if !is_waiting && !answer.as_ref().is_ok_and(is_stalled) {
+            let rest = async { discard(lent.rest().await).await };
+            drop(timeout(self.limits.body_timeout, rest).await);
+        }
+        answer
+    }
+
+    async fn run(
+        request: Request,
+        next: Next,
+        id: &str,
+        within: std::time::Duration,
+    ) -> Result<Response, Problem> {
+        // A handler holds no state that a panic could leave half-changed: it owns its input and calls a port.
+        let run = AssertUnwindSafe(next.run(request)).catch_unwind();
+        match timeout(within, run).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(_panic)) => {
+                metrics::counter!(names::PANICS).increment(1);
+                tracing::error!(request = id, "an HTTP handler panicked");
+                Err(Problem::new(Kind::Internal))
+            },
+            Err(_elapsed) => {
+                tracing::warn!(request = id, "an HTTP request timed out");
+                Err(Problem::new(Kind::OutcomeUnknown).with_detail(
+                    "the request timed out: a change may or may not have been applied",
+                ))
+            },
+        }
+    }
+
+    /// A place among the requests being answered. Probes need none: a busy node is not a dead one.
+    async fn slot(&self, parts: &mut Parts) -> Result<Option<Permit>, Problem> {
+        if PROBES.contains(&parts.uri.path()) {
+            return Ok(None);
+        }
+        let is_tls = matches!(self.role, Role::SecureApi | Role::Aws);
+        let caller = parts.extensions.remove::<Requester>();
+        let caller = caller.unwrap_or_else(|| Requester::of_connection(parts, is_tls));
+        if let (Some(seat), Some(name)) = (parts.extensions.get::<Seat>(), &caller.name) {
+            seat.assign(name);
+        }
+        let share = self.slots.shares.wait(&caller).await?;
+        // A change that outlives its connection keeps the share.
+        parts.extensions.insert(share.clone());
+        parts.extensions.insert(Arc::clone(&self.slots));
+        self.slots.take_with(share, &caller, 1).map(Some)
+    }
+
+    async fn read(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {
+        let max = self.limits.body_bytes_max;
+        let too_large = async |body| {
+            // Who waits to be told to go on has sent nothing.
+            if !parts.headers.contains_key(header::EXPECT) {
+                let rest = discard(body);
+                drop(timeout(self.limits.body_timeout, rest).await);
+            }
+            Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
+        };
+        if content_length(&parts.headers).is_some_and(|length| length > max as u64) {
+            return Err(too_large(body).await);
+        }
+        let whole = Limited::new(&mut body, max).collect();
+        match timeout(self.limits.body_timeout, whole).await {
+            Ok(Ok(collected)) => Ok(collected.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(body).await),
+            Ok(Err(_broken)) => Err(Problem::invalid(
+                "#",
+                "incomplete",
+                "the request body is incomplete",
+            )),
+            Err(_elapsed) => Err(Problem::new(Kind::RequestTimeout)),
+        }
+    }
+
+    /// Renders a failure and adds what every answer carries.
+    fn finish(&self, mut response: Response, id: &str, dialect: Option<Dialect>) -> Response {
+        if let Some(dialect) = dialect
+            && let Some(failure) = response.extensions_mut().remove::<Problem>()
+        {
+            let status = response.status();
+            response = replace(response, status, dialect.render(failure, id));
+            // Boxes try again after no 408, and would lose their events.
+            if dialect == Dialect::Events && status == StatusCode::REQUEST_TIMEOUT {
+                *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                response
+                    .headers_mut()
+                    .insert(header::RETRY_AFTER, HeaderValue::from(1));
+            }
+        }
+        if let Some(failure) = response.extensions_mut().remove::<Problem>() {
+            let (status, body) = match self.role {
+                Role::Api
+                | Role::SecureApi
+                | Role::Camera
+                | Role::F2Certificates
+                | Role::Monitoring => (
+                    response.status(),
+                    ([problem::CONTENT_TYPE], axum::Json(failure.render(id))).into_response(),
+                ),
+                Role::Aws => {
+                    let failure = AwsError::from(failure);
+                    (failure.status(), failure.render(id))
+                },
+            };
+            response = replace(response, status, body);
+        }
+        if let Some(failure) = response.extensions_mut().remove::<AwsError>() {
+            let body = failure.render(id);
+            let status = failure.status();
+            response = replace(response, status, body);
+        }
+        let headers = response.headers_mut();
+        let id = HeaderValue::from_str(id).expect("a request id is printable ASCII");
+        headers.insert(REQUEST_ID, id.clone());
+        if self.role == Role::Aws {
+            headers.insert(AMZN_REQUEST_ID, id);
+        }
+        headers
+            .entry(header::CACHE_CONTROL)
+            .or_insert(const { HeaderValue::from_static("no-store") });
+        headers.insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            const { HeaderValue::from_static("nosniff") },
+        );
+        if self.role != Role::Aws {
+            headers
+                .entry(header::CONTENT_SECURITY_POLICY)
+                .or_insert(const { HeaderValue::from_static(NO_PAGE) });
+            headers.insert(
+                header::REFERRER_POLICY,
+                const { HeaderValue::from_static("no-referrer") },
+            );
+        }
+        response
+    }
+}
+
+/// The failure's body under the headers its handler set, such as `Retry-After` and `Allow`.
+pub(crate) fn replace(old: Response, status: StatusCode, body: Response) -> Response {
+    let mut headers = old.into_parts().0.headers;
+    headers.remove(header::CONTENT_LENGTH);
+    headers.remove(header::CONTENT_TYPE);
+    let mut response = body;
+    *response.status_mut() = status;
+    response.headers_mut().extend(headers);
+    response
+}
+
+/// Whether a request names us by an address or as `localhost`. Who has a name of ours in mind sends no other.
+pub(crate) fn is_local(uri: &Uri, headers: &HeaderMap) -> bool {
+    let host = headers.get(header::HOST);
+    let host = host.map_or(Ok(""), HeaderValue::to_str);
+    let host = uri.authority().map_or(host, |name| Ok(name.as_str()));
+    let Ok(host) = host else { return false };
+    let name = without_port(host);
+    let is_address = name.parse::<std::net::Ipv4Addr>().is_ok() || name.starts_with('[');
+    name.is_empty() || is_address || name.eq_ignore_ascii_case("localhost")
+}
+
+/// The name or address of a host: `[::1]:443` has a port, `[::1]` has none.
+pub(crate) fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    }
+}
+
+/// A text as one segment of a path.
+pub(crate) fn segment(text: &str) -> String {
+    let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
+    encoded.replace('+', "%20")
+}
+
+/// Bytes of the header section, about as they came over the wire.
+fn header_bytes(parts: &Parts) -> usize {
+    let line = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
+    let fields: usize = parts
+        .headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + 4)
+        .sum();
+    line + fields
+}
+
+/// Reads what a client still sends, and keeps nothing: most of them look at the answer only when they are done, and would find
+/// a broken connection. One that sends without end is left to that.
+pub(crate) async fn discard(mut body: Body) {
+    let mut left = DISCARDED_BYTES_MAX;
+    while let Some(Ok(frame)) = body.frame().await {
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
+        match left.checked_sub(bytes) {
+            Some(rest) => left = rest,
+            None => return,
+        }
+    }
+}
+
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers
+        .get(header::CONTENT_LENGTH)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
+}
+
+fn method_label(method: &Method) -> &'static str {
+    match method.as_str() {
+        "GET" => "GET",
+        "HEAD" => "HEAD",
+        "POST" => "POST",
+        "PUT" => "PUT",
+        "PATCH" => "PATCH",
+        "DELETE" => "DELETE",
+        "OPTIONS" => "OPTIONS",
+        _ => "other",
+    }
+}
+
+/// The codes we answer; anything else would be a bug, and must not make a new series.
+fn status_label(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        200 => "200",
+        201 => "201",
+        204 => "204",
+        206 => "206",
+        207 => "207",
+        303 => "303",
+        304 => "304",
+        400 => "400",
+        401 => "401",
+        403 => "403",
+        404 => "404",
+        405 => "405",
+        406 => "406",
+        408 => "408",
+        409 => "409",
+        410 => "410",
+        412 => "412",
+        413 => "413",
+        415 => "415",
+        416 => "416",
+        422 => "422",
+        429 => "429",
+        431 => "431",
+        500 => "500",
+        502 => "502",
+        503 => "503",
+        504 => "504",
+        _ => "other",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_of_somebody_else_is_not_local() {
+        for (host, expected) in [
+            ("localhost:8080", true),
+            ("LOCALHOST", true),
+            ("127.0.0.1:8080", true),
+            ("[::1]:8080", true),
+            ("rebound.example:8080", false),
+            ("localhost.example", false),
+            ("127.0.0.1.example", false),
+        ] {
+            let request = Request::builder()
+                .header(header::HOST, host)
+                .body(())
+                .expect("a request");
+            assert_eq!(
+                is_local(request.uri(), request.headers()),
+                expected,
+                "{host}"
+            );
+        }
+    }
+}
