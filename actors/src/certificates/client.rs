@@ -72,13 +72,10 @@ impl FleetRouter {
         if !self.has_certificates() {
             return Ok(Vec::new());
         }
-let request = ListDeviceCertificates {
-                device: device.clone(),
-            };
-        let ids = self
-            .0
-            .call(request)
-            .await?;
+        let request = ListDeviceCertificates {
+            device: device.clone(),
+        };
+        let ids = self.0.call(request).await?;
         let mut found = Vec::with_capacity(ids.len());
         for id in ids {
             let certificate = self.certificate(&id).await?;

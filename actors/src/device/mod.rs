@@ -5,7 +5,7 @@
 //! a device is the order of its mailbox; other devices of the shard go on meanwhile and share log entries.
 //!
 //! An actor costs 12 KB, and is worth it where it holds a shadow hot. Whatever else comes to a sleeping device, its connections first of all,
-//! is worked on in a [`turn`]: the same work in a task that is gone when it is done.
+//! is worked on in a [`one_shot`]: the same work in a task that is gone when it is done.
 
 pub(crate) mod adopt;
 mod cache;

@@ -23,13 +23,10 @@ impl KvStore {
 
     /// The value of a key, unless it has expired.
     pub async fn get(&self, key: &str) -> Result<Option<String>, Refused> {
-let request = GetValue {
-                key: key.to_owned(),
-            };
-        self.0
-            .0
-            .call(request)
-            .await
+        let request = GetValue {
+            key: key.to_owned(),
+        };
+        self.0.0.call(request).await
     }
 
     /// Gives a key a value until a time, if it has the `expected` one now. Returns the one that it has afterwards.

@@ -60,16 +60,11 @@ impl Executions {
     pub async fn progress(&self, rollouts: &[&Rollout]) -> Result<Vec<RolloutProgress>, Refused> {
         let ids: Vec<_> = rollouts.iter().map(|rollout| rollout.id()).collect();
         let mut parts: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-let request = |shards| GetProgress {
-                shards,
-                rollouts: ids.clone(),
-            };
-        for some in self
-            .0
-            .0
-            .scatter(request)
-            .await?
-        {
+        let request = |shards| GetProgress {
+            shards,
+            rollouts: ids.clone(),
+        };
+        for some in self.0.0.scatter(request).await? {
             for (rollout, shard, progress) in some {
                 parts.entry(rollout).or_default().push((shard, progress));
             }

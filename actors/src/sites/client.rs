@@ -52,13 +52,10 @@ impl SiteStore {
         &self,
         site: Option<&str>,
     ) -> Result<(BTreeMap<String, Link>, u64), Refused> {
-let request = GetLinks {
-                site: site.map(str::to_owned),
-            };
-        self.0
-            .0
-            .call(request)
-            .await
+        let request = GetLinks {
+            site: site.map(str::to_owned),
+        };
+        self.0.0.call(request).await
     }
 
     /// The link of a site.
@@ -193,16 +190,12 @@ let request = GetLinks {
         conflict: Conflict,
         was_found_here: bool,
     ) -> Result<(), Refused> {
-let request = LogConflict {
-                party: party.clone(),
-                conflict,
-                was_found_here,
-            };
-        self.0
-            .0
-            .call(request)
-            .await
-            .map(drop)
+        let request = LogConflict {
+            party: party.clone(),
+            conflict,
+            was_found_here,
+        };
+        self.0.0.call(request).await.map(drop)
     }
 
     /// Conflicts of a site after a position, the latest first.
@@ -230,15 +223,11 @@ let request = LogConflict {
         item: Item,
         content: Content,
     ) -> Result<(), Refused> {
-let request = RunDeviceJob {
-                device: device.clone(),
-                job: Job::Observe(item, content),
-            };
-        self.0
-            .0
-            .call(request)
-            .await
-            .map(drop)
+        let request = RunDeviceJob {
+            device: device.clone(),
+            job: Job::Observe(item, content),
+        };
+        self.0.0.call(request).await.map(drop)
     }
 
     /// A site is to know what a certificate is worth that is no device's: it may be one of its devices' all the same.
@@ -249,15 +238,11 @@ let request = RunDeviceJob {
     ) -> Result<(), Refused> {
         let item = Item::Certificate(None, certificate.id);
         let job = Job::Observe(item, content::of_certificate(certificate));
-let request = RunSiteJob {
-                site: site.to_owned(),
-                job,
-            };
-        self.0
-            .0
-            .call(request)
-            .await
-            .map(drop)
+        let request = RunSiteJob {
+            site: site.to_owned(),
+            job,
+        };
+        self.0.0.call(request).await.map(drop)
     }
 
     /// A certificate was changed. `is_followed`: the shard of its device follows sites.

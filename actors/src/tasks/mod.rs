@@ -212,3 +212,10 @@ impl Drop for TaskHandle {
         }
     }
 }
+
+/// Gives an event loop the same lifetime as a task. It has no metrics.
+impl From<JoinHandle<()>> for TaskHandle {
+    fn from(task: JoinHandle<()>) -> Self {
+        Self(Some(task))
+    }
+}
