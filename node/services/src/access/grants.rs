@@ -1,0 +1,237 @@
+//! Collects the facts that [`Rights::check`] needs to detect privilege escalation.
+
+use umbel_actors::{
+    DeviceView, Refused,
+    remote::executions::{Listing, Of},
+};
+use umbel_core::{
+    access::{Area, Escalation, Grant, Reach, Rights, Verb},
+    catalog::{Kind as Resource, Name},
+    certificate::{self, Certificate},
+    device::{Attributes, DeviceRecord, Kind as Client, Known},
+    ids::{ClientId, DeviceId},
+    policy::Holder,
+    shadow::{self, Reply, ShadowKind},
+    time::Timestamp,
+};
+
+use crate::{
+    Services,
+    error::{Kind, ServiceError},
+};
+
+/// A caller whose grants are checked.
+#[derive(Clone, Copy)]
+pub struct Grantor<'a> {
+    services: &'a Services,
+    rights: &'a Rights,
+}
+
+impl<'a> Grantor<'a> {
+    pub const fn new(services: &'a Services, rights: &'a Rights) -> Self {
+        Self { services, rights }
+    }
+
+    pub fn check(self, grant: Grant<'_>) -> Result<(), Escalation> {
+        let catalog = &self.services.catalog;
+        catalog.read(|catalog| self.rights.check(catalog, grant))
+    }
+
+    /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.
+    pub async fn record(
+        self,
+        id: &DeviceId,
+        current: Option<&DeviceView>,
+        next: &Attributes,
+    ) -> Result<(), ServiceError> {
+        let record = with_attributes(current, next);
+        let after = known(id, &record, current);
+        let before = current.map(|device| known(id, &device.record, current));
+        self.check(Grant::Record { before, after })?;
+        if current.is_some() || !self.rights.is_scoped() {
+            return Ok(());
+        }
+        // The record would bring the shared certificate into the caller's scope.
+        self.common_name(id.as_str())?;
+        if Box::pin(has_leftovers(self.services, id)).await? {
+            let previous = self.services.devices.deleted(id).await?;
+            let previous = previous.map(|attributes| with_attributes(None, &attributes));
+            self.check(Grant::ReusedName {
+                previous: previous.as_ref().map(|record| known(id, record, None)),
+                device: after,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Checks a certificate with these policies for a device that will have the attributes `next`.
+    pub fn certificate(
+        self,
+        (id, current): (&DeviceId, Option<&DeviceView>),
+        next: &Attributes,
+        policies: &[Name],
+    ) -> Result<(), Escalation> {
+        self.common_name(id.as_str())?;
+        let record = with_attributes(current, next);
+        let device = known(id, &record, current);
+        self.check(Grant::Certificate { device, policies })
+    }
+
+    /// Checks that an existing certificate may authenticate a device.
+    pub async fn assignment(
+        self,
+        certificate: &Certificate,
+        id: &DeviceId,
+    ) -> Result<(), ServiceError> {
+        self.common_name(&certificate.common_name)?;
+        let current = self.services.devices.get(id).await?;
+        let attributes = current.as_ref().map(|one| one.record.attributes.clone());
+        let (device, policies) = ((id, current.as_ref()), &certificate.policies);
+        Ok(self.certificate(device, &attributes.unwrap_or_default(), policies)?)
+    }
+
+    /// Checks that a policy may be attached to a certificate.
+    pub fn attachment(self, certificate: &Certificate, policy: &Name) -> Result<(), Escalation> {
+        let holder = if self.is_shared(&certificate.common_name) {
+            Holder::Any
+        } else {
+            Holder::Device(certificate.device.as_ref().map(DeviceId::as_str))
+        };
+        self.check(Grant::Attach(policy, holder))
+    }
+
+    /// Checks the use of a common name, which many devices may share.
+    pub fn common_name(self, name: &str) -> Result<(), Escalation> {
+        if self.is_shared(name) {
+            self.check(Grant::SharedName(name))?;
+        }
+        Ok(())
+    }
+
+    fn is_shared(self, name: &str) -> bool {
+        self.services.issuer.is_shared_name(name)
+    }
+
+    /// Checks that the caller has a permission for a device, or for all devices if there is no such device.
+    pub async fn reaches(self, id: &DeviceId, area: Area, verb: Verb) -> Result<bool, Refused> {
+        Ok(match self.rights.reach(area, verb) {
+            Reach::Nothing => false,
+            Reach::Everything => true,
+            Reach::Devices(scope) => {
+                let device = self.services.devices.get(id).await?;
+                device.is_some_and(|device| scope.matches(&device))
+            },
+        })
+    }
+}
+
+impl From<Escalation> for ServiceError {
+    fn from(escalation: Escalation) -> Self {
+        Self::new(Kind::Forbidden).with_detail(escalation.to_string())
+    }
+}
+
+fn with_attributes(current: Option<&DeviceView>, next: &Attributes) -> DeviceRecord {
+    let mut record = current.map_or_else(
+        || DeviceRecord::new(Client::Device, Timestamp::default()),
+        |device| device.record.as_ref().clone(),
+    );
+    record.attributes = Attributes {
+        derived: record.attributes.derived,
+        ..next.clone()
+    };
+    record
+}
+
+fn known<'a>(id: &'a DeviceId, record: &'a DeviceRecord, view: Option<&DeviceView>) -> Known<'a> {
+    Known {
+        id: id.as_str(),
+        record,
+        flapping: view.is_some_and(|device| device.flapping),
+    }
+}
+
+/// Whether a new device with this ID would get data, or the session, of something that has no device record.
+async fn has_leftovers(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
+    let client = ClientId::from(id.clone());
+    let mut is_target = false;
+    services.catalog.read(|catalog| {
+        let quoted = format!("\"{id}\"");
+        let rollouts = catalog.list(Resource::Rollout, None);
+        let mentions = rollouts.filter(|(_, one)| one.spec.contains(&quoted));
+        is_target = mentions
+            .filter_map(|(name, one)| catalog.rollout_of(name, one))
+            .any(|rollout| rollout.definition.targets.devices.contains(&client));
+    });
+    let certificates = certificate::Filter {
+        device: Some(id.clone()),
+        ..certificate::Filter::default()
+    };
+    let certificates = services.fleet.certificates(certificates, None, 1).await?;
+    Ok(is_target
+        || !certificates.certificates.is_empty()
+        || has_shadows(services, id).await?
+        || has_executions(services, &client).await?
+        || services.clients.get(&client).await?.is_some()
+        || !services.fleet.latest(id).await?.is_empty()
+        || has_retained(services, id).await?)
+}
+
+async fn has_shadows(services: &Services, id: &DeviceId) -> Result<bool, Refused> {
+    let classic = shadow::Request {
+        shadow: ShadowKind::Classic,
+        verb: shadow::Verb::Get,
+        payload: bytes::Bytes::new(),
+        origin: shadow::Origin::Http,
+    };
+    Ok(matches!(
+        services.devices.shadow(id, classic).await?,
+        Reply::Accepted(_)
+    ) || !services
+        .devices
+        .named_shadows(id, None, 1)
+        .await?
+        .names
+        .is_empty())
+}
+
+async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, Refused> {
+    // A cluster that still runs 0.1 has none.
+    let Ok(executions) = services.fleet.executions() else {
+        return Ok(false);
+    };
+    for of in [
+        Of::CommandsOf(client.clone()),
+        Of::RolloutsOf(client.clone()),
+    ] {
+        let listing = Listing {
+            of,
+            statuses: Vec::new(),
+            command: None,
+            among: None,
+            after: None,
+            limit: 1,
+        };
+        if !executions.list(listing).await?.executions.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn has_retained(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
+    let unavailable = |why: &dyn std::fmt::Display| {
+        ServiceError::new(Kind::NotOwner).with_detail(why.to_string())
+    };
+    let (root, prefix) = (
+        format!("umbel/devices/{id}"),
+        format!("umbel/devices/{id}/"),
+    );
+    let at_root = services.broker.retained_get(&root).await;
+    let below = services.broker.retained_list(Some(&prefix), 1).await;
+    let below = below.map_err(|why| unavailable(&why))?.messages;
+    Ok(at_root.map_err(|why| unavailable(&why))?.is_some()
+        || below
+            .iter()
+            .any(|message| message.topic.starts_with(&prefix)))
+}

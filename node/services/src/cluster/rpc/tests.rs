@@ -1,0 +1,436 @@
+//! What nodes ask each other on behalf of operators keeps its bytes: any of two releases may be asked.
+
+use std::fmt::Debug;
+
+use serde::de::DeserializeOwned;
+use umbel_core::{
+    ids::{SessionEpoch, Term},
+    message::Qos,
+    time::Timestamp,
+};
+use umbel_mqtt::broker::ConnectionView;
+
+use super::*;
+use crate::cluster::report::CopyReport;
+
+const NOW: Timestamp = Timestamp::from_millis(6);
+
+fn keeps<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
+    let bytes = wire::encode(message);
+    let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(digits.concat(), format!("01{golden}"), "{message:?}");
+    let read: T = wire::decode(&bytes).expect("it reads what it writes");
+    assert_eq!(format!("{read:?}"), format!("{message:?}"));
+}
+
+fn client() -> ClientId {
+    ClientId::parse("a").expect("an id")
+}
+
+#[test]
+fn what_is_asked_for_operators_keeps_its_bytes() {
+    let (client, after) = (client(), Some(client()));
+    let kick = Kick {
+        clean_session: true,
+        prevent_will: false,
+    };
+    let payload = Bytes::from_static(b"p");
+    let message = Message::from_cluster("t".to_owned(), payload, Qos::AtLeastOnce, NOW);
+    let message = Box::new(message);
+    let (ticket, offset) = (1, 2);
+    let from = Some(4);
+    let attachment = Attachment {
+        id: CertificateId::new([0xab; 32]),
+        revision: 3,
+        changed_at: NOW,
+        policies: vec!["a".parse().expect("a name")],
+    };
+    for (ask, golden) in [
+        (Ask::Report, "00"),
+        (Ask::Clients { after, limit: 5 }, "0101016105"),
+        (Ask::Client(client.clone()), "020161"),
+        (Ask::Subscriptions(client.clone()), "030161"),
+        (Ask::Connection(client.clone()), "090161"),
+        (
+            Ask::Kick {
+                client: client.clone(),
+                kick,
+            },
+            "0401610100",
+        ),
+        (
+            Ask::SendDirect { client, message },
+            "05016101740170010000060000",
+        ),
+        (Ask::Cut(ShardId(3)), "0603"),
+        (Ask::Part { ticket, offset }, "070102"),
+        (Ask::Events { from }, "080104"),
+        (Ask::CutCatalog, "0a"),
+        (Ask::Bearers(Vec::new()), "0b00"),
+        (Ask::Attached(Box::new(attachment)), "0cID0306010161"),
+    ] {
+        keeps(&ask, &golden.replace("ID", &"ab".repeat(32)));
+    }
+}
+
+fn report() -> Report {
+    let copy = CopyReport {
+        shard: ShardId(3),
+        role: "o".to_owned(),
+        term: Some(Term(4)),
+        applied: 5,
+        last_log: None,
+        damage: Some("d".to_owned()),
+        members: Some((vec![NodeId(1)], Vec::new())),
+    };
+    Report {
+        version: "v".to_owned(),
+        started_at: NOW,
+        connections: 7,
+        copies: vec![copy],
+        ailments: vec!["a".to_owned()],
+    }
+}
+
+fn client_view() -> ClientView {
+    let connection = ConnectionView {
+        epoch: SessionEpoch(7),
+        protocol: 5,
+        clean_start: true,
+        expiry_seconds: 300,
+        keep_alive_seconds: 60,
+        address: ([10, 0, 0, 1], 9).into(),
+        listener: "t".to_owned(),
+        principal: "p".to_owned(),
+        since: NOW,
+        target: None,
+        kind: None,
+    };
+    ClientView {
+        client: client(),
+        connection: Some(connection),
+        is_persistent: true,
+        subscriptions: 2,
+        inflight: 3,
+        queued: 4,
+    }
+}
+
+#[test]
+fn what_is_answered_for_operators_keeps_its_bytes() {
+    let subscription = SubscriptionView {
+        filter: "f".to_owned(),
+        qos: Qos::ExactlyOnce,
+        no_local: true,
+        retain_as_published: false,
+    };
+    let event = r#"{"at_ms":6,"client":"a","change":"{}"}"#;
+    let events = Events {
+        told: vec![serde_json::from_str(event).expect("an event")],
+        next: 7,
+        has_gap: false,
+    };
+    let part = Part {
+        bytes: Bytes::from_static(b"ab"),
+        is_last: true,
+    };
+    let cut = Cut {
+        ticket: 1,
+        index: 300,
+    };
+    for (answer, golden) in [
+        (
+            Answer::Report(report()),
+            "00017606070103016f0104050001016401010100010161",
+        ),
+        (
+            Answer::Clients(vec![client_view()]),
+            "0101016101070501fb2c013c000a00000109017401700601020304",
+        ),
+        (Answer::Client(None), "0200"),
+        (
+            Answer::Subscriptions(Some(vec![subscription])),
+            "0301010166020100",
+        ),
+        (Answer::Done(true), "0401"),
+        (Answer::Cut(cut), "0501fb2c01"),
+        (Answer::Part(part), "0602616201"),
+        (Answer::Events(events), "0701060161027b7d0700"),
+        (
+            Answer::Connection(None, Some(([10, 0, 0, 1], 9).into())),
+            "080001000a00000109",
+        ),
+    ] {
+        keeps(&answer, golden);
+    }
+}
+
+#[test]
+fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
+    use diagnostics::{
+        Answer as Told, Ask as Asked, Backlog, Recorded, Recording, TraceEntry, TraceEvent,
+    };
+    let recording = Recording {
+        started_at: NOW,
+        until: NOW,
+        has_payloads: true,
+    };
+    for (ask, golden) in [
+        (Asked::StartTrace(client(), recording), "000161060601"),
+        (Asked::StopTrace(client()), "010161"),
+        (
+            Asked::ReadTrace(client(), vec![(NodeId(2), 3)]),
+            "020161010203",
+        ),
+        (Asked::Backlogs, "03"),
+    ] {
+        keeps(&Ask::Diagnose(ask), &format!("0d{golden}"));
+    }
+    let entries = vec![TraceEntry {
+        number: 3,
+        at: NOW,
+        event: TraceEvent::Disconnected,
+        topic: "t".to_owned(),
+        detail: "d".to_owned(),
+        payload: Some(Bytes::from_static(b"p")),
+    }];
+    let backlog = Backlog {
+        client: client(),
+        is_connected: true,
+        inflight: 2,
+        queued: 3,
+    };
+    for (told, golden) in [
+        (
+            Told::Trace(Some(Recorded {
+                recording,
+                entries,
+                overwritten: 4,
+            })),
+            "00010606010103060a0174016401017004",
+        ),
+        (Told::Full, "01"),
+        (Told::Backlogs(vec![backlog]), "02010161010203"),
+    ] {
+        keeps(&Answer::Diagnosis(told), &format!("0a{golden}"));
+    }
+}
+
+#[test]
+fn what_is_said_of_sinks_keeps_its_bytes() {
+    use umbel_core::sink::{DeadLetter, LastError, State, Status};
+    let sink = || "s".parse().expect("a name");
+    let limit = 2;
+    for (ask, golden) in [
+        (SinkAsk::Statuses, "00"),
+        (
+            SinkAsk::DeadLetters {
+                sink: sink(),
+                limit,
+            },
+            "01017302",
+        ),
+        (SinkAsk::Retry(sink()), "020173"),
+        (SinkAsk::Delete(sink()), "030173"),
+    ] {
+        keeps(&Ask::Sinks(ask), &format!("0e{golden}"));
+    }
+    let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
+    let status = Status {
+        state: State::Failing,
+        waiting: 1,
+        waiting_bytes: 2,
+        spool_bytes_max: 3,
+        lag: std::time::Duration::from_secs(4),
+        delivered: 5,
+        received: 6,
+        retries: 7,
+        dropped: 8,
+        skipped: 9,
+        dead_letters: 10,
+        last_drop_at: None,
+        last_error: Some(LastError {
+            at,
+            node,
+            detail: text("e"),
+        }),
+    };
+    let letter = DeadLetter {
+        id: text("i"),
+        node,
+        at,
+        reason: text("r"),
+        device: Some(text("d")),
+        topic: text("t"),
+        stream: None,
+        payload: text("p"),
+    };
+    for (answer, golden) in [
+        (
+            SinkAnswer::Statuses([(sink(), status)].into()),
+            "0001017303010203040005060708090a000106070165",
+        ),
+        (
+            SinkAnswer::DeadLetters(vec![letter]),
+            "01010169070601720101640174000170",
+        ),
+        (SinkAnswer::Count(3), "0203"),
+    ] {
+        keeps(&Answer::Sinks(answer), &format!("0b{golden}"));
+    }
+}
+
+#[test]
+fn what_is_asked_of_histories_keeps_its_bytes() {
+    use umbel_history::{Devices, KeyRange, Kind, Position, Query, Target, TimeRange};
+    let (at, device, since) = (NOW, "a".to_owned(), NOW);
+    let (target, range) = (Target { device, since }, TimeRange { from: at, to: at });
+    let (devices, metrics) = (vec![target.clone()], vec!["t".to_owned()]);
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let queries = [
+        Query::Samples {
+            devices: devices.clone(),
+            metrics: metrics.clone(),
+            range,
+            after: Some(position),
+            limit: 2,
+        },
+        Query::Series {
+            devices: devices.clone(),
+            metrics,
+            range,
+            step: 3,
+            by_device: true,
+        },
+        Query::Timeline {
+            device: target,
+            kinds: Kind::ALL.to_vec(),
+            range,
+            until: Some((at, at)),
+            limit: 2,
+        },
+        Query::FirstChanges {
+            devices: Devices::Named(devices),
+            after: at,
+        },
+        Query::Outages {
+            devices: Devices::Share(KeyRange::ALL),
+            range,
+            step: 3,
+        },
+    ];
+    let golden = concat!(
+        "00010161060101740606",
+        "0101060602",
+        "01010161060101740606",
+        "0301",
+        "02016106",
+        "06000102030405",
+        "060601060602",
+        "03000101610606",
+        "040100fdffffffff0f000000060603",
+    );
+    keeps(&queries, golden);
+    let [.., named, _] = queries;
+    keeps(&Ask::History(Box::new(named)), "0f03000101610606");
+}
+
+#[test]
+fn what_histories_answer_keeps_its_bytes() {
+    use umbel_history::{Bucket, Entry, Event, FirstChange, Outage, Position, Sample, Summary};
+    let at = NOW;
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let event = Event::Presence {
+        before: None,
+        after: None,
+    };
+    let change = FirstChange {
+        at,
+        before: None,
+        is_deleted: true,
+    };
+    let answer = umbel_history::Answer {
+        samples: vec![Sample {
+            position,
+            metric: "t".into(),
+            value: 0.0,
+        }],
+        cut: None,
+        buckets: vec![Bucket {
+            device: 1,
+            at,
+            metric: "t".into(),
+            summary: Summary::of(0.0),
+        }],
+        entries: vec![Entry {
+            at,
+            received: at,
+            event,
+        }],
+        first_changes: [("a".to_owned(), change)].into(),
+        outages: [(
+            at,
+            Outage {
+                went: 1,
+                came: 2,
+                deleted: 3,
+            },
+        )]
+        .into(),
+        is_damaged: true,
+        exceeded: Some(umbel_history::Exceeded::Time),
+    };
+    let zero = "00".repeat(8);
+    let golden = format!(
+        "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
+    );
+    keeps(&Answer::History(Box::new(answer)), &format!("0c{golden}"));
+}
+
+#[test]
+fn questions_about_media_keep_their_bytes() {
+    use umbel_core::event::{FileId, MediaFile, Place};
+
+    let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
+    let place = Place::Node(NodeId(3));
+    let read = MediaAsk::Read {
+        file: MediaFile { id, place },
+        offset: 4,
+        bytes: 5,
+    };
+    keeps(&Ask::Media(read), "1000010200030405");
+    keeps(&Ask::Media(MediaAsk::Collect), "1001");
+    keeps(&Answer::Media(MediaAnswer::Chunk("a".into())), "0d000161");
+    keeps(&Answer::Media(MediaAnswer::Gone), "0d01");
+    keeps(&Answer::Media(MediaAnswer::Collected), "0d02");
+}
+
+#[test]
+fn usage_messages_keep_their_bytes() {
+    let usage = Usage {
+        cpu_cores_used: Some(2.0),
+        cpu_cores: Some(1),
+        memory_bytes: Some(2),
+        memory_total_bytes: Some(3),
+        disk_free_bytes: Some(4),
+        disk_total_bytes: Some(5),
+        connections: Some(6),
+        received_per_second: Some(0.0),
+        sent_per_second: None,
+        dropped_per_second: Some(2.0),
+    };
+    keeps(&Ask::Usage { limit: 7 }, "1107");
+    let (zero, two) = ("010000000000000000", "010000000000000040");
+    keeps(
+        &Answer::Usage(vec![(NOW, usage)]),
+        &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
+    );
+}

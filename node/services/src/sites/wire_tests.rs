@@ -1,0 +1,176 @@
+//! Golden bytes. A sample that changes parts sites from a cloud of another release.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
+use umbel_core::{
+    catalog::Name,
+    device::LastError,
+    event::{EventId, Filter, Part, PersonId},
+    execution::{self, Command, Delivery, Execution, Invocation, SiteCommand, Source, Task},
+    ids::{ClientId, DeviceId, ShardId},
+    site_sync::{Greeting, Item, Pace, Replica},
+    time::Timestamp,
+};
+
+use super::{
+    deletions::{Deletion, DeletionReport},
+    wire::{Answer, Batch, Call, Reply, *},
+};
+
+fn hex(message: &impl Serialize) -> String {
+    let bytes = encode(message).unwrap().into_iter();
+    bytes.fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+}
+
+#[test]
+fn calls_and_replies_keep_their_bytes() {
+    let (device, now) = (DeviceId::parse("d").unwrap(), Timestamp::from_millis(5));
+    let (key, ticket) = (
+        ("k".to_owned(), "n".to_owned()),
+        Ticket {
+            shard: ShardId(4),
+            key: vec![9],
+        },
+    );
+    let change = Change::Item {
+        item: Item::Device(device.clone()),
+        replica: Replica::default(),
+        version: 7,
+    };
+    let last_error = Some(LastError {
+        at: now,
+        message: "m".to_owned(),
+    });
+    let batch = Batch {
+        greeting: Greeting {
+            number: 1,
+            restores: 2,
+            pace: Pace::default(),
+            now,
+            waiting: 3,
+            last_error,
+        },
+        receipts: vec![(ticket.clone(), Verdict::Later)],
+        changes: vec![change.clone()],
+        events: [(device, vec![Part::new(EventId::parse("e").unwrap())])].into(),
+        wanted: 8,
+    };
+    let answer = Answer {
+        number: 1,
+        generation: 2,
+        now,
+        verdicts: vec![Verdict::Settled, Verdict::Unknown],
+        has_events: true,
+        changes: vec![(ticket, change)],
+        waiting: 3,
+        is_preparing: false,
+        edition: 6,
+        authority: None,
+    };
+    let calls = [
+        Call::Join([1; 32]),
+        Call::Sync(Box::new(batch)),
+        Call::Manifest,
+        Call::Fetch(vec![key.clone()]),
+        Call::Certify("p".to_owned()),
+        Call::Wait(6),
+    ];
+    let replies = [
+        Reply::Joined(2),
+        Reply::Synced(Box::new(answer)),
+        Reply::Manifest(6, [(key, 7)].into()),
+        Reply::Fetched(vec![None, Some("s".to_owned())]),
+        Reply::Certified("p".to_owned()),
+        Reply::Waited(true),
+    ];
+    let all: Vec<_> = calls
+        .iter()
+        .map(hex)
+        .chain(replies.iter().map(hex))
+        .collect();
+    assert_eq!(all, GOLDEN);
+}
+
+#[test]
+fn deletions_keep_their_bytes() {
+    let filter = Filter {
+        person: Some(PersonId::parse("p").unwrap()),
+        until: Some(Timestamp::from_millis(5)),
+        ..Filter::default()
+    };
+    let deletion = Deletion {
+        number: 7,
+        events: filter,
+        enrolled_until: Some(Timestamp::from_millis(6)),
+    };
+    let report = DeletionReport {
+        done: vec![7],
+        ordered: Vec::new(),
+    };
+    assert_eq!(hex(&Call::Deletions(report)), "0106010700");
+    assert_eq!(
+        hex(&Reply::Deletions(vec![deletion])),
+        "01060107000001017000000105000106"
+    );
+}
+
+#[test]
+fn commands_keep_their_bytes() {
+    let (device, now) = (ClientId::parse("d").unwrap(), Timestamp::from_millis(5));
+    let name = Name::parse("c").unwrap();
+    let invocation = Invocation {
+        command: Command {
+            name: name.clone(),
+            payload: "p".into(),
+            content_type: "t".to_owned(),
+            is_serial: false,
+        },
+        delivery: Delivery::UntilAnswered,
+        expires: Duration::from_secs(9),
+        timeout: None,
+        by: "b".to_owned(),
+        annotations: String::new(),
+    };
+    let key = execution::Key {
+        device: device.clone(),
+        source: Source::Command(name.clone()),
+    };
+    let execution = Execution::new(key, name, Task::Direct(Box::new(invocation)), now);
+    let command = SiteCommand::new(&execution, now).unwrap();
+    let report = command.report(Ok(execution)).unwrap();
+    let calls = [
+        Call::Commands(Some(device)),
+        Call::Report(vec![report]),
+        Call::WaitWithCommands(6),
+    ];
+    assert_eq!(
+        calls.each_ref().map(hex),
+        ["0107010164", "01080101640101630500000000", "010906"]
+    );
+    assert_eq!(
+        [Reply::Commands(vec![command]), Reply::Reported]
+            .each_ref()
+            .map(hex),
+        [
+            "01070101640101630509636c6f75642d632d35000101630170017400000900000162000000",
+            "0108"
+        ]
+    );
+}
+
+const GOLDEN: [&str; 12] = [
+    "01000101010101010101010101010101010101010101010101010101010101010101",
+    "01010102fb2c01000005030105016d01040109010100000164000000000000070101640101650000000000000008",
+    "0102",
+    "010301016b016e",
+    "01040170",
+    "010506",
+    "010002",
+    "01010102050200020101040109000001640000000000000703000600",
+    "01020601016b016e07",
+    "01030200010173",
+    "01040170",
+    "010501",
+];
