@@ -2,7 +2,7 @@
 
 use umbel_actors::{
     DeviceView, Refused,
-    remote::executions::{Listing, Of},
+    rollouts::{Listing, Of},
 };
 use umbel_core::{
     access::{Area, Escalation, Grant, Reach, Rights, Verb},

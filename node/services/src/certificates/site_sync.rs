@@ -1,6 +1,6 @@
 //! Certificates and bans that go over the link of a site.
 
-use umbel_actors::remote::site_sync::Party;
+use umbel_actors::sites::Party;
 use umbel_core::{
     certificate::{Certificate, CertificateId, Filter, Order, Status},
     ids::DeviceId,

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use umbel_actors::{
     FleetRouter,
     ports::{self, BoxFuture},
-    remote::{Answer, Verb},
+    rpc::{FleetResponse, FleetRequest},
 };
 use umbel_cluster::{
     link::{Handler, Service, Transport},
@@ -80,13 +80,13 @@ impl ports::Peers for Fleets {
     fn ask(
         &self,
         to: NodeId,
-        verb: &Verb,
+        verb: &FleetRequest,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Answer, PeerError>> {
+    ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
         asked(&self.0, to, Service::Fleet, verb, within)
     }
 
-    fn tell(&self, to: NodeId, verb: &Verb) -> Result<(), PeerError> {
+    fn tell(&self, to: NodeId, verb: &FleetRequest) -> Result<(), PeerError> {
         self.0.notify(to, Service::Fleet, wire::encode(verb))
     }
 }

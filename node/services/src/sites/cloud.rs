@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use umbel_actors::{
     Refused,
-    remote::site_sync::{Party, Verdict},
+    sites::{Party, Verdict},
 };
 use umbel_core::site_sync::{Digest, End, Item, Pace};
 use umbel_pki::certificate_id;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::future::try_join_all;
 use umbel_actors::{
     Executions, Refused,
-    remote::executions::{Listing, Of, SiteListing},
+    rollouts::{Listing, Of, SiteListing},
 };
 use umbel_core::{
     execution::{Execution, Key, Rejection, Request, SiteCommand, SiteReport, Status},

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::remote::site_sync::{Change, Party, Task, Ticket, Verdict};
+use umbel_actors::sites::{Change, Party, Task, Ticket, Verdict};
 use umbel_core::{
     device::LastError,
     site_sync::{Cloud, End, Greeting, Item, Link, Role},

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::remote::site_sync::{Party, Task};
+use umbel_actors::sites::{Party, Task};
 use umbel_core::site_sync::{Backlog, Cloud, End, Link, Role};
 
 use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};

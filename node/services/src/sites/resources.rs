@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
-use umbel_actors::remote::site_sync::Party;
+use umbel_actors::sites::Party;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     catalog::{Authority, Change, Conditions, Kind, Name, Resource, Verb, mirror},

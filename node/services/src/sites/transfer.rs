@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 use umbel_actors::{
     Refused,
-    remote::site_sync::{Change, Incoming, Party, Ticket, Verdict},
+    sites::{Change, Incoming, Party, Ticket, Verdict},
 };
 use umbel_core::{
     access::{Grant, Rights},

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, future::try_join_all, stream};
 use serde_json::{Value, json};
-use umbel_actors::{Refused, metrics::SITE_SKIPPED, remote::site_sync::Party};
+use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::Party};
 use umbel_core::{
     event::{Confidence, Data, Event, Outcome, Part},
     ids::{DeviceId, ShardId},

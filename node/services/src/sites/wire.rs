@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
+use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
     certificate::CertificateId,
     event::Part,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use umbel_actors::remote::site_sync::{Change, Ticket, Verdict};
+use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
     catalog::Name,
     device::LastError,

@@ -9,7 +9,7 @@ use axum::{
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use umbel_actors::remote::list_sync::{Changed, Entry};
+use umbel_actors::lists::{Changed, Entry};
 use umbel_core::access::{Area, Verb};
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;

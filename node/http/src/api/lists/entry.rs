@@ -9,7 +9,7 @@ use base64::{
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use umbel_actors::remote::list_sync::Entry;
+use umbel_actors::lists::Entry;
 use umbel_core::list_sync::{Content, ENTRY_BYTES_MAX, FACES};
 use utoipa::ToSchema;
 

@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::Reach,
     catalog::Name,

@@ -2,7 +2,7 @@
 
 use axum::{Extension, Json, extract::State, response::Response};
 use futures_util::future::try_join_all;
-use umbel_actors::{Filter, remote::executions::Of};
+use umbel_actors::{Filter, rollouts::Of};
 use umbel_core::{
     access::{self, Area, Reach},
     catalog::{Change, Conditions, Kind, Name, Verb},

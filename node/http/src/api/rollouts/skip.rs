@@ -1,7 +1,7 @@
 //! Cancels the executions that wait for absent devices, so that a rollout can continue.
 
 use futures_util::future::try_join_all;
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     execution::{ABSENT, Request, Status},
     rollout::Rollout,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::{Area, Verb},
     catalog::Name,

@@ -1,6 +1,6 @@
 //! What executions of jobs and of commands have in common.
 
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::{Area, Reach, Verb},
     execution::{Execution, Request, Status},

@@ -4,7 +4,7 @@ use axum::{http::Method, response::Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_actors::remote::executions::Of;
+use umbel_actors::rollouts::Of;
 use umbel_core::{
     access::Verb::{Read, Write},
     catalog::Name,
