@@ -5,7 +5,10 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use sd_notify::NotifyState;
 use tokio::{sync::watch, time::Instant};
-use umbel_actors::ports::Clock as _;
+use umbel_actors::{
+    ports::Clock as _,
+    tasks::{Next, Task, TaskError, TaskResult},
+};
 use umbel_cluster::{
     Identity, link,
     meta::{ClusterIdentity, JoinToken, join as join_with},
@@ -249,40 +252,32 @@ pub(crate) async fn addressed(link: &Link) {
 pub(crate) fn watch_address(link: &Link, now: SocketAddr) -> watch::Receiver<SocketAddr> {
     let (told, address) = watch::channel(now);
     if let Err(name) = advertised_name(link) {
-        drop(tokio::spawn(async move {
-            tokio::select! {
-                () = follow_name(&name, &told) => {},
-                () = told.closed() => {},
-            }
-        }));
+        Task::new("address_resolution")
+            .every(RESOLVE_EVERY)
+            .delayed()
+            .spawn((name, told), |(name, told)| {
+                Box::pin(follow_name(name, told))
+            })
+            .detach();
     }
     address
 }
 
-async fn follow_name(name: &str, told: &watch::Sender<SocketAddr>) {
-    let mut failing = false;
-    loop {
-        tokio::time::sleep(RESOLVE_EVERY).await;
-        match resolve(name).await {
-            Ok(found) => {
-                failing = false;
-                // A name with several addresses is answered in changing order.
-                if let Some(first) = found.first().filter(|_| !found.contains(&told.borrow())) {
-                    tracing::warn!(name, address = %first, "this node's host name resolves to a new address");
-                    told.send_replace(*first);
-                }
-            },
-            // The last address stays.
-            Err(error) if !failing => {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "cannot resolve this node's host name; keeping the last address"
-                );
-                failing = true;
-            },
-            Err(_) => {},
-        }
+async fn follow_name(name: &str, told: &watch::Sender<SocketAddr>) -> TaskResult {
+    if told.is_closed() {
+        return Ok(Next::Stop);
     }
+    let found = resolve(name).await.map_err(|error| {
+        TaskError::Failed(format!(
+            "cannot resolve this node's host name; keeping the last address: {error:#}"
+        ))
+    })?;
+    // A name with several addresses is answered in changing order.
+    if let Some(first) = found.first().filter(|_| !found.contains(&told.borrow())) {
+        tracing::warn!(name, address = %first, "this node's host name resolves to a new address");
+        told.send_replace(*first);
+    }
+    Ok(Next::Scheduled)
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use std::{
 };
 
 use rustls::pki_types::CertificateDer;
-use tokio::{sync::watch, time::sleep};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::sync::watch;
+use umbel_actors::tasks::{Next, Task, TaskHandle};
 use umbel_pki::{Period, PkiError, certificate_id, load_certificates, shown, write_certificate};
 use umbel_services::certificates::Signers;
 
@@ -46,23 +46,18 @@ fn next_of(data: &Path, certificate: &CertificateDer<'_>) -> PathBuf {
 pub(crate) fn start(
     signers: &Arc<Signers>,
     listeners: TlsListeners,
-    mut heard: watch::Receiver<u64>,
-) -> AbortOnDropHandle<()> {
-    let signers = Arc::clone(signers);
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        loop {
-            heard.mark_unchanged();
-            let (signers, listeners) = (Arc::clone(&signers), listeners.clone());
-            let looking = tokio::task::spawn_blocking(move || look(&signers, &listeners));
-            if let Err(error) = looking.await {
-                tracing::error!(%error, "the renewal task for server certificates failed");
-            }
-            tokio::select! {
-                () = sleep(LOOK_EVERY) => {},
-                changed = heard.changed() => if changed.is_err() { return },
-            }
-        }
-    }))
+    heard: watch::Receiver<u64>,
+) -> TaskHandle {
+    let task = Task::new("server_certificate_renewal")
+        .every(LOOK_EVERY)
+        .on(heard);
+    task.spawn((Arc::clone(signers), listeners), |(signers, listeners)| {
+        let (signers, listeners) = (Arc::clone(signers), listeners.clone());
+        Box::pin(async move {
+            tokio::task::spawn_blocking(move || look(&signers, &listeners)).await?;
+            Ok(Next::Scheduled)
+        })
+    })
 }
 
 /// Looks at every certificate that the configuration names.

@@ -422,9 +422,7 @@ async fn serve<T>(
     systemd::stopping(config.node.drain);
     drop(company);
     node.shutdown(config.node.drain).await;
-    if let Some(watchdog) = watchdog {
-        watchdog.abort();
-    }
+    drop(watchdog);
     if is_of_another {
         hand_over(config);
     }

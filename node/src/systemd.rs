@@ -3,7 +3,8 @@
 use std::{convert::Infallible, time::Duration};
 
 use sd_notify::NotifyState;
-use tokio::{task::JoinHandle, time::interval};
+use tokio::time::interval;
+use umbel_actors::tasks::{Next, Task, TaskHandle};
 
 /// How often it hears that a start goes on, and by how much longer it is to wait each time.
 const STARTS_EVERY: Duration = Duration::from_secs(5);
@@ -39,17 +40,14 @@ pub(crate) fn stopping(drain: Duration) {
 }
 
 /// Tells it that the runtime still turns, as often as it asked for.
-pub(crate) fn watchdog() -> Option<JoinHandle<()>> {
+pub(crate) fn watchdog() -> Option<TaskHandle> {
     let mut micros = 0;
     if !sd_notify::watchdog_enabled(false, &mut micros) {
         return None;
     }
     let every = Duration::from_micros(micros) / 3;
-    Some(tokio::spawn(async move {
-        let mut ticks = interval(every);
-        loop {
-            ticks.tick().await;
-            notify(NotifyState::Watchdog);
-        }
+    Some(Task::new("systemd_watchdog").every(every).spawn_fn(|| {
+        notify(NotifyState::Watchdog);
+        Next::Scheduled
     }))
 }

@@ -5,6 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use thiserror::Error;
 use tracing_subscriber::{EnvFilter, field::MakeExt, fmt::format::debug_fn};
+use umbel_actors::tasks::{Next, Task};
 use umbel_ctl::terminal;
 
 use crate::config::{self, LogFormat};
@@ -76,13 +77,14 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
         .set_buckets_for_metric(Matcher::Suffix("_commands".to_owned()), &BATCH_BUCKETS)?
         .install_recorder()?;
     let upkeep = handle.clone();
-    tokio::spawn(async move {
-        let mut ticks = tokio::time::interval(UPKEEP);
-        loop {
-            ticks.tick().await;
-            upkeep.run_upkeep();
-        }
-    });
+    let run = move || {
+        upkeep.run_upkeep();
+        Next::Scheduled
+    };
+    Task::new("metrics_upkeep")
+        .every(UPKEEP)
+        .spawn_fn(run)
+        .detach();
     Ok(handle)
 }
 

@@ -27,16 +27,16 @@ struct Retention {
 
 impl LocalFleet {
     /// Removes from the shards of this node some of the events and files that are older than this; whether there may be more.
-    /// A shard that never had an event costs one read.
-    pub async fn expire_events(&self, events: Duration, files: Duration) -> bool {
-        let mut has_more = false;
+    /// A shard that never had an event costs one read. A failed shard is an error only once the others have no more work.
+    pub async fn expire_events(&self, events: Duration, files: Duration) -> Result<bool, Refused> {
+        let (mut has_more, mut error) = (false, None);
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
             match Box::pin(expire(shard, Retention { events, files })).await {
                 Ok(more) => has_more |= more,
-                Err(why) => tracing::debug!(shard = %shard.id, error = %why, "events expire later"),
+                Err(why) => error = Some(why),
             }
         }
-        has_more
+        error.filter(|_| !has_more).map_or(Ok(has_more), Err)
     }
 }
 

@@ -238,7 +238,12 @@ async fn an_event_outlives_its_files_and_then_leaves_no_row() {
     let full = Outcome::Rejected(Invalid::DeviceFull(1));
     assert_eq!(written.outcomes, [Outcome::Created, full, Outcome::Merged]);
     for files in [Some(1), Some(0), None] {
-        world.router.local().expire_events(HOUR * 2, HOUR).await;
+        world
+            .router
+            .local()
+            .expire_events(HOUR * 2, HOUR)
+            .await
+            .expect("expired");
         let event = store.get(&a, &EventId::parse("e").unwrap()).await.unwrap();
         assert_eq!(event.map(|event| event.files().len()), files);
         world.clock.advance(HOUR);
@@ -297,7 +302,13 @@ async fn events_go_with_their_device_also_across_a_crash() {
     let world = world.crashed(quick()).await;
     world.add("a").await;
     assert_eq!(world.listed(Filter::default()).await, [""; 0]);
-    while world.router.local().expire_events(HOUR, HOUR).await {}
+    while world
+        .router
+        .local()
+        .expire_events(HOUR, HOUR)
+        .await
+        .expect("expired")
+    {}
     assert_eq!(world.rows(Table::Event).len(), 1);
     assert_eq!(
         world.write("a", vec![part("0", 0)]).await.outcomes,

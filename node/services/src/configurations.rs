@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::LocalFleet;
+use umbel_actors::{
+    LocalFleet,
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Catalog, Change, Decision, Fault, Rejected, decide},
@@ -13,21 +15,22 @@ use umbel_core::{
 };
 
 /// Has the devices of this node follow the configurations of the catalog, and their records their shadows, as long as the handle is there.
-pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> AbortOnDropHandle<()> {
-    let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
-    let mut heard = catalog.watch();
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        let following = async {
-            loop {
-                heard.mark_unchanged();
-                fleet.adopt_configurations(|| catalog.read(resources));
-                if heard.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        let _tasks = [fleet.spawn_configuration_delivery(), fleet.spawn_reindex()]; following.await;
-    }))
+pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
+    let task = Task::new("configuration_reload").on(catalog.watch());
+    let reload = {
+        let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
+        move || {
+            fleet.adopt_configurations(|| catalog.read(resources));
+            Next::Scheduled
+        }
+    };
+    // Delivery must not start with an empty plan.
+    reload();
+    [
+        task.spawn_fn(reload),
+        fleet.spawn_configuration_delivery(),
+        fleet.spawn_reindex(),
+    ]
 }
 
 /// Whether devices could have what a change brings them, together with all other configurations.

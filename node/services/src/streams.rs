@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::FleetRouter;
+use umbel_actors::{
+    FleetRouter,
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::catalog::{Catalog, Kind};
 
@@ -13,11 +15,13 @@ pub fn follow(
     catalog: &Arc<CatalogStore>,
     router: &Arc<FleetRouter>,
     adopted: watch::Sender<u64>,
-) -> AbortOnDropHandle<()> {
+) -> TaskHandle {
     let (catalog, router) = (Arc::clone(catalog), Arc::downgrade(router));
-    let mut heard = catalog.watch();
+    let heard = catalog.watch();
+    let task = Task::new("stream_reload").on(heard.clone());
     let mut running = None;
-    let mut adopt = move |revision| {
+    let mut adopt = move || {
+        let revision = *heard.borrow();
         catalog.read(|catalog| {
             // Most changes are about something else, such as somebody who logs in.
             let now = Some(revisions(catalog));
@@ -30,15 +34,10 @@ pub fn follow(
             }
         });
         adopted.send_replace(revision);
+        Next::Scheduled
     };
-    let revision = *heard.borrow_and_update();
-    adopt(revision);
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        while heard.changed().await.is_ok() {
-            let revision = *heard.borrow_and_update();
-            adopt(revision);
-        }
-    }))
+    adopt();
+    task.spawn_fn(adopt)
 }
 
 fn revisions(catalog: &Catalog) -> Vec<u64> {

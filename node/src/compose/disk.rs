@@ -3,7 +3,7 @@
 use std::{process, sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::task::JoinHandle;
+use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 use umbel_cluster::{
     Claimed, Config as ClusterConfig, Identity, Shards, StartError as ShardsError, begin_life,
     claim_alone, find_map, link::Transport, meta::ClusterIdentity,
@@ -106,7 +106,7 @@ pub(super) struct Disk {
     pub(super) shards: Arc<Shards>,
     pub(super) log: Arc<Log>,
     pub(super) state: Arc<StateStore>,
-    scrub: JoinHandle<()>,
+    scrub: TaskHandle,
     /// Locks the folder; released last.
     _folder: DataDir,
 }
@@ -147,7 +147,11 @@ impl Disk {
             shards.found().await?;
             shards.settled().await;
         }
-        let scrub = tokio::spawn(scrub(Arc::clone(&state)));
+        let scrub = Task::new("disk_scrub")
+            .every(SCRUB_EVERY)
+            .spawn(Arc::clone(&state), |state| {
+                Box::pin(scrub(Arc::clone(state)))
+            });
         Ok(Self {
             shards,
             log,
@@ -159,7 +163,7 @@ impl Disk {
 
     /// Writes out what was promised and stops.
     pub(super) async fn close(self) {
-        self.scrub.abort();
+        drop(self.scrub);
         self.shards.shutdown().await;
     }
 }
@@ -277,17 +281,11 @@ pub(super) fn end(reason: &str) {
 }
 
 /// Reads every row again and again, so that damage is found before it is asked for.
-async fn scrub(state: Arc<StateStore>) {
-    let mut ticks = tokio::time::interval(SCRUB_EVERY);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let state = Arc::clone(&state);
-        let step = tokio::task::spawn_blocking(move || state.scrub(SCRUB_ROWS)).await;
-        match step {
-            Ok(true) => ticks.reset_after(SCRUB_REST),
-            Ok(false) => {},
-            Err(panic) => return tracing::error!(%panic, "the disk scrub task failed"),
-        }
-    }
+async fn scrub(state: Arc<StateStore>) -> TaskResult {
+    let is_pass_complete = tokio::task::spawn_blocking(move || state.scrub(SCRUB_ROWS)).await?;
+    Ok(if is_pass_complete {
+        Next::After(SCRUB_REST)
+    } else {
+        Next::Scheduled
+    })
 }

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{
     FleetRouter, LocalFleet, Rounds, Running, Timing,
     ports::{Clock, Outbox},
+    tasks::TaskHandle,
 };
 use umbel_cluster::meta::Source;
 use umbel_core::stream::SinkPort;
@@ -26,10 +26,10 @@ pub(super) struct Engine {
     pub(super) sinks: SinkRunner,
     pub(super) history: LocalHistory,
     pub(super) media: LocalMedia,
-    media_rounds: AbortOnDropHandle<()>,
+    media_rounds: [TaskHandle; 2],
     rounds: Rounds,
     running: Running,
-    _streams: AbortOnDropHandle<()>,
+    _streams: TaskHandle,
 }
 
 impl Engine {

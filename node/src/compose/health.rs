@@ -10,9 +10,11 @@ use std::{
 };
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::{sync::watch, time::sleep};
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::Clock as _;
+use tokio::sync::watch;
+use umbel_actors::{
+    ports::Clock as _,
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_cluster::Shards;
 use umbel_mqtt::broker::Broker;
 use umbel_services::health::{Check, HealthProbes};
@@ -73,27 +75,26 @@ impl Health {
     }
 
     /// Says in the log that a node which was started does not serve, and why, and when it does.
-    pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> AbortOnDropHandle<()> {
+    pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> TaskHandle {
         let health = Arc::clone(self);
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut is_told = false;
-            loop {
-                let failing = health.checks().into_iter().filter(|check| !check.ok);
-                let why: Vec<_> = failing.map(|check| check.detail).collect();
-                if why.is_empty() {
-                    if is_told {
-                        tracing::info!("ready to serve");
-                    }
-                    return;
+        let mut is_told = false;
+        let task = Task::new("startup_check").every(LOOK_EVERY);
+        task.spawn_fn(move || {
+            let failing = health.checks().into_iter().filter(|check| !check.ok);
+            let why: Vec<_> = failing.map(|check| check.detail).collect();
+            if why.is_empty() {
+                if is_told {
+                    tracing::info!("ready to serve");
                 }
-                if !is_told && health.started.elapsed() > READY_WITHIN {
-                    let why = why.join("; ");
-                    tracing::warn!(why, "the node has started but is not ready to serve");
-                    is_told = true;
-                }
-                sleep(LOOK_EVERY).await;
+                return Next::Stop;
             }
-        }))
+            if !is_told && health.started.elapsed() > READY_WITHIN {
+                let why = why.join("; ");
+                tracing::warn!(why, "the node has started but is not ready to serve");
+                is_told = true;
+            }
+            Next::Scheduled
+        })
     }
 
     pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {

@@ -29,7 +29,7 @@ use std::{
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::Clock;
+use umbel_actors::{ports::Clock, tasks::TaskHandle};
 use umbel_cluster::link::Transport;
 use umbel_core::ids::NodeId;
 use umbel_services::{
@@ -38,7 +38,7 @@ use umbel_services::{
     certificates::revocations,
     cluster::ClusterService,
     configurations,
-    identity::RevocationList,
+    identity::{AccessControl, RevocationList},
     provisioning, rollouts, sites,
     users::{self, Gatekeeper, UserService},
 };
@@ -53,12 +53,13 @@ use self::{
     link::Link,
     raft_runtime::RaftRuntime,
 };
+use crate::{cautions, clock::SystemClock, config::Config, datadir, membership, renewal};
+
 pub(crate) use self::{
     disk::Store,
     tls::{TlsListeners, count_reload},
 };
 pub use self::{endpoints::Endpoints, error::StartError};
-use crate::{cautions, clock::SystemClock, config::Config, datadir, membership, renewal};
 
 /// Share of the drain in which connections are sent away; the rest is for their sessions and the disk.
 const SEND_AWAY_SHARE: f64 = 0.5;
@@ -80,7 +81,8 @@ pub struct Node {
     edges: Edges,
     health: Arc<Health>,
     /// What follows people, policies, certificates, configurations, rollouts, alerts, sites and the readiness of a start.
-    _followers: [AbortOnDropHandle<()>; 11],
+    _tasks: Vec<TaskHandle>,
+    _bootstrap: AbortOnDropHandle<()>,
     /// Ends last; none in a cluster of one.
     _raft_runtime: Option<RaftRuntime>,
 }
@@ -133,27 +135,12 @@ impl Node {
         };
         health.listening();
         edges.add_cluster_endpoints(cluster.addresses());
-        let (listeners, sources) = (edges.tls_listeners().clone(), (&cluster, &engine.broker));
-        let (signers, endpoints) = (&services.issuer.signers, edges.endpoints());
-        let followers = [
-            trust::follow(&access, sources, signers, listeners.clone()),
-            renewal::start(signers, listeners.clone(), cluster.catalog.watch()),
-            revocations::follow(
-                &access,
-                &cluster.revocations,
-                &cluster.freshness,
-                &engine.broker,
-                Box::new(move || listeners.judge_again()),
-            ),
-            revocations::look_after(&access, services.certificates.clone()),
-            configurations::follow(&cluster.catalog, engine.router.local()),
-            rollouts::start(&cluster.catalog, &engine.router, system),
-            services.alerts.start(endpoints.api, endpoints.http),
-            telegram,
-            users::bootstrap(&user_settings, &users, signers, cluster.is_alone()).await,
-            Arc::clone(&services.sites).start(),
-            health.tell_when_it_serves(),
-        ];
+        let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
+        let signers = &services.issuer.signers;
+        tasks.push(telegram);
+        let bootstrap = users::bootstrap(&user_settings, &users, signers, cluster.is_alone()).await;
+        tasks.push(Arc::clone(&services.sites).start());
+        tasks.push(health.tell_when_it_serves());
         tell_ready(cluster.nodes.me(), disk.shards.shards(), began);
         Ok(Self {
             disk,
@@ -161,7 +148,8 @@ impl Node {
             engine,
             edges,
             health,
-            _followers: followers,
+            _tasks: tasks,
+            _bootstrap: bootstrap,
             _raft_runtime: raft_runtime,
         })
     }
@@ -214,6 +202,38 @@ impl Node {
         self.cluster.leave().await;
         self.disk.close().await;
     }
+}
+
+/// Starts the background tasks of the services.
+fn start_tasks(
+    services: &Services,
+    access: &Arc<AccessControl>,
+    cluster: &Cluster,
+    engine: &Engine,
+    edges: &Edges,
+    clock: Arc<dyn Clock>,
+) -> Vec<TaskHandle> {
+    let (listeners, sources) = (edges.tls_listeners().clone(), (cluster, &engine.broker));
+    let (signers, endpoints) = (&services.issuer.signers, edges.endpoints());
+    let mut tasks = vec![
+        trust::follow(access, sources, signers, listeners.clone()),
+        renewal::start(signers, listeners.clone(), cluster.catalog.watch()),
+        revocations::follow(
+            access,
+            &cluster.revocations,
+            &cluster.freshness,
+            &engine.broker,
+            Box::new(move || listeners.judge_again()),
+        ),
+    ];
+    tasks.extend(revocations::look_after(access, &services.certificates));
+    tasks.extend(configurations::follow(
+        &cluster.catalog,
+        engine.router.local(),
+    ));
+    tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
+    tasks.push(services.alerts.start(endpoints.api, endpoints.http));
+    tasks
 }
 
 /// Starts the tasks that read this node's metrics periodically.

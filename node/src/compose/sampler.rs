@@ -2,7 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Weak},
     thread::available_parallelism,
     time::{Duration, Instant},
 };
@@ -12,41 +12,44 @@ use rustix::{
     fs::statvfs,
     time::{ClockId, clock_gettime},
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
+use umbel_actors::tasks::{Next, Task, TaskResult};
 use umbel_core::time::Timestamp;
 use umbel_mqtt::broker::metrics::{DELIVERED, DROPPED, PUBLISHED};
-use umbel_services::cluster::{ClusterService, Usage, UsageLog};
+use umbel_services::cluster::{ClusterService, LocalNode, Usage, UsageLog};
 
 use super::{process, sys_topics::sums};
 
 /// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
 pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, data_dir: &Path) {
-    const STEP: u64 = UsageLog::INTERVAL_MILLIS;
-    let (node, clock) = (
-        Arc::downgrade(&operations.0),
-        Arc::clone(&operations.0.clock),
-    );
-    let mut sampler = Sampler {
+    let sampler = Sampler {
         metrics,
         data_dir: data_dir.to_owned(),
         previous: (Instant::now(), [None; 4]),
     };
-    tokio::spawn(async move {
-        while let Ok((mut usage, returned)) =
-            spawn_blocking(move || (sampler.sample(), sampler)).await
-        {
-            sampler = returned;
-            let Some(node) = node.upgrade() else { return };
-            let now = clock.shared().millis();
-            let at = (now + STEP / 2) / STEP * STEP;
-            usage.connections = Some(node.broker.connected() as u64);
-            node.usage.push(Timestamp::from_millis(at), usage);
-            drop(node);
-            sleep(Duration::from_millis(at + STEP - now)).await;
-        }
-    });
+    let state = (Arc::downgrade(&operations.0), sampler);
+    Task::new("usage_sampling")
+        .every(Duration::from_millis(UsageLog::INTERVAL_MILLIS))
+        .spawn(state, |(node, sampler)| Box::pin(record(node, sampler)))
+        .detach();
 }
 
+async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
+    const STEP: u64 = UsageLog::INTERVAL_MILLIS;
+    let mut next = sampler.clone();
+    let (mut usage, next) = spawn_blocking(move || (next.sample(), next)).await?;
+    *sampler = next;
+    let Some(node) = node.upgrade() else {
+        return Ok(Next::Stop);
+    };
+    let now = node.clock.shared().millis();
+    let at = (now + STEP / 2) / STEP * STEP;
+    usage.connections = Some(node.broker.connected() as u64);
+    node.usage.push(Timestamp::from_millis(at), usage);
+    Ok(Next::After(Duration::from_millis(at + STEP - now)))
+}
+
+#[derive(Clone)]
 struct Sampler {
     metrics: PrometheusHandle,
     data_dir: PathBuf,

@@ -4,12 +4,15 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use umbel_mqtt::broker::{Broker, metrics as broker};
-use umbel_mqtt::metrics as edge;
+use umbel_actors::tasks::{Next, Task};
+use umbel_mqtt::{
+    broker::{Broker, metrics as broker},
+    metrics as edge,
+};
 
 use super::health::Health;
 
@@ -59,32 +62,31 @@ pub(super) fn start(health: &Arc<Health>, broker: &Arc<Broker>, interval: Durati
         return;
     }
     let (health, broker) = (Arc::downgrade(health), Arc::downgrade(broker));
-    tokio::spawn(run(health, broker, interval));
-}
 
-async fn run(health: Weak<Health>, broker: Weak<Broker>, interval: Duration) {
     let mut status = Status::new(Instant::now());
     let mut told = Instant::now();
-    loop {
-        tokio::time::sleep(STEP.min(interval)).await;
+    let publish = move || {
         let (Some(health), Some(broker)) = (health.upgrade(), broker.upgrade()) else {
-            return;
+            return Next::Stop;
         };
         let is_asked = broker.take_status_asked();
         if !is_asked && told.elapsed() < interval {
-            continue;
+            return Next::Scheduled;
         }
         told = Instant::now();
         let is_wanted = |topic: &String| broker.is_status_wanted(topic);
         if !status.topics().iter().any(is_wanted) {
-            continue;
+            return Next::Scheduled;
         }
         for (topic, value) in status.values(&health.render(), told) {
             if is_wanted(&topic) {
                 broker.publish_status(topic, value);
             }
         }
-    }
+        Next::Scheduled
+    };
+    let task = Task::new("sys_topics").every(STEP.min(interval)).delayed();
+    task.spawn_fn(publish).detach();
 }
 
 /// What has to be remembered for averages.

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::Clock;
-use umbel_cluster::meta::Source;
+use tokio::sync::watch;
+use umbel_actors::{
+    ports::Clock,
+    tasks::{Next, Task, TaskHandle, TaskResult},
+};
+use umbel_cluster::meta::{CatalogStore, Source};
 use umbel_mqtt::broker::Broker;
 use umbel_services::{certificates::Signers, identity::AccessControl, users::PasswordChecks};
 
@@ -48,31 +51,45 @@ pub(super) fn follow(
     (cluster, broker): (&Cluster, &Arc<Broker>),
     signers: &Arc<Signers>,
     listeners: TlsListeners,
-) -> AbortOnDropHandle<()> {
-    let (access, catalog) = (Arc::clone(access), Arc::clone(&cluster.catalog));
-    let (signers, broker) = (Arc::clone(signers), Arc::clone(broker));
-    let adopted = cluster.freshness.cache(Source::Catalog);
-    let mut heard = catalog.watch();
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        loop {
-            let revision = *heard.borrow_and_update();
-            if catalog.read(|catalog| access.adopt(catalog)) {
-                listeners.judge_again();
-            }
-            let replaced = access.take_replaced_passwords();
-            if !replaced.is_empty() {
-                broker.end_revoked(&|user| replaced.contains(user));
-            }
-            let (named, trusting) = (Named::of(&signers.authorities()), listeners.clone());
-            // It reads files if there are others.
-            let trusted = tokio::task::spawn_blocking(move || trusting.trust(named));
-            if let Err(error) = trusted.await {
-                tracing::error!(%error, "cannot update the trusted CAs from the catalog");
-            }
-            adopted.send_replace(revision);
-            if heard.changed().await.is_err() {
-                return;
-            }
+) -> TaskHandle {
+    let reloader = Reloader {
+        access: Arc::clone(access),
+        catalog: Arc::clone(&cluster.catalog),
+        signers: Arc::clone(signers),
+        broker: Arc::clone(broker),
+        listeners,
+        adopted: cluster.freshness.cache(Source::Catalog),
+    };
+    Task::new("access_reload")
+        .on(cluster.catalog.watch())
+        .spawn(reloader, |reloader| Box::pin(reloader.run()))
+}
+
+struct Reloader {
+    access: Arc<AccessControl>,
+    catalog: Arc<CatalogStore>,
+    signers: Arc<Signers>,
+    broker: Arc<Broker>,
+    listeners: TlsListeners,
+    adopted: watch::Sender<u64>,
+}
+
+impl Reloader {
+    async fn run(&self) -> TaskResult {
+        let revision = *self.catalog.watch().borrow();
+        if self.catalog.read(|catalog| self.access.adopt(catalog)) {
+            self.listeners.judge_again();
         }
-    }))
+        let replaced = self.access.take_replaced_passwords();
+        if !replaced.is_empty() {
+            self.broker.end_revoked(&|user| replaced.contains(user));
+        }
+        let named = Named::of(&self.signers.authorities());
+        let listeners = self.listeners.clone();
+        // It reads files if there are others.
+        let trusted = tokio::task::spawn_blocking(move || listeners.trust(named)).await;
+        self.adopted.send_replace(revision);
+        trusted?;
+        Ok(Next::Scheduled)
+    }
 }

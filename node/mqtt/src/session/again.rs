@@ -16,6 +16,7 @@ use std::{
 
 use tokio::time::{Instant, Sleep, sleep};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     message::Message,
     stream::Author,
     topic::aws::{self, AwsTopic},
@@ -35,14 +36,17 @@ use crate::{
 pub(super) const TRIED_FOR: Duration = Duration::from_secs(20);
 
 /// Before the second attempt; doubled for each further one, because whoever got the message gets it again.
-const PAUSE: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(200),
+    max: Duration::from_secs(4),
+    jitter: Jitter::None,
+};
 
 /// Messages are being tried again.
 #[derive(Debug)]
 pub(super) struct Trouble {
     since: Instant,
-    pause: Duration,
+    retries: u32,
     next: Option<Pin<Box<Sleep>>>,
 }
 
@@ -87,15 +91,15 @@ impl Session {
         let trouble = self.trouble.get_or_insert_with(|| {
             Box::new(Trouble {
                 since: Instant::now(),
-                pause: PAUSE,
+                retries: 0,
                 next: None,
             })
         });
         if trouble.since.elapsed() >= TRIED_FOR {
             return false;
         }
-        trouble.next = Some(Box::pin(sleep(trouble.pause)));
-        trouble.pause = (trouble.pause * 2).min(PAUSE_MAX);
+        trouble.next = Some(Box::pin(sleep(BACKOFF.delay(trouble.retries, 0))));
+        trouble.retries += 1;
         true
     }
 

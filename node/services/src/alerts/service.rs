@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
+use umbel_actors::{FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
 use umbel_core::{
     alert::{
         Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
@@ -58,14 +57,10 @@ impl AlertService {
     }
 
     /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
-    pub fn start(
-        &self,
-        api: Option<SocketAddr>,
-        http: Option<SocketAddr>,
-    ) -> AbortOnDropHandle<()> {
+    pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
         self.sender.link_to(api, http);
         let (sources, sender) = (Arc::new(self.sources.clone()), Arc::clone(&self.sender));
-        AbortOnDropHandle::new(tokio::spawn(evaluator::run(sources, sender)))
+        tokio::spawn(evaluator::run(sources, sender)).into()
     }
 
     /// Unlike the evaluator, this reports clear groups too, and exports no metrics.

@@ -10,7 +10,10 @@ use super::{
     format::{End, Frame, Manifest, ShardEnd, ShardHead, given_up, opening},
     passphrase::Wrapped,
 };
-use crate::cluster::{Answer, Ask, BackupStream, ClusterService, Denied};
+use crate::cluster::{
+    BackupStream, ClusterService, Denied,
+    snapshot_readers::{ReadSnapshot, SnapshotCatalog, SnapshotShard},
+};
 
 /// Frames between the reading and the client: a slow client slows the reading, not the cluster.
 const FRAMES_WAITING: usize = 4;
@@ -106,16 +109,14 @@ impl Writer {
         let owner = self.cluster.owner(shard);
         let node = owner.ok_or_else(|| failed("it has no owner"))?;
         // Of the meta group a new cluster needs only what people defined, and whom they refuse.
-        let ask = if shard == ShardId::META {
-            Ask::CutCatalog
+        let cut = if shard == ShardId::META {
+            self.cluster.call(node, SnapshotCatalog, CUT_WITHIN).await
         } else {
-            Ask::Cut(shard)
+            self.cluster
+                .call(node, SnapshotShard(shard), CUT_WITHIN)
+                .await
         };
-        let cut = match self.cluster.ask_one(node, ask, CUT_WITHIN).await {
-            Ok(Answer::Cut(cut)) => cut,
-            Ok(_) => return Err(failed("unexpected response type")),
-            Err(why) => return Err(Stop::Failed(why)),
-        };
+        let cut = cut.map_err(Stop::Failed)?;
         self.frame(Frame::Shard(ShardHead {
             shard: shard.0,
             index: cut.index,
@@ -124,13 +125,12 @@ impl Writer {
         .await?;
         let (mut bytes, mut crc) = (0, crc32fast::Hasher::new());
         loop {
-            let ask = Ask::Part {
+            let request = ReadSnapshot {
                 ticket: cut.ticket,
                 offset: bytes,
             };
-            let part = match self.cluster.ask_one(node, ask, PART_WITHIN).await {
-                Ok(Answer::Part(part)) => part,
-                Ok(_) => return self.abandon("unexpected response type").await,
+            let part = match self.cluster.call(node, request, PART_WITHIN).await {
+                Ok(part) => part,
                 Err(why) => return self.abandon(&why).await,
             };
             bytes += part.bytes.len() as u64;

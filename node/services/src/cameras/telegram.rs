@@ -17,10 +17,10 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{
     FleetRouter,
     ports::{EventObserver, PresenceObserver},
+    tasks::TaskHandle,
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
@@ -89,7 +89,7 @@ struct Line {
 }
 
 /// Speaks for the cameras that this node owns, as long as the handle is there.
-pub fn start(services: Arc<Services>) -> AbortOnDropHandle<()> {
+pub fn start(services: Arc<Services>) -> TaskHandle {
     let router = services.fleet.clone();
     let (catalog, sender) = (
         Arc::clone(&services.catalog.store),
@@ -113,7 +113,7 @@ pub fn start(services: Arc<Services>) -> AbortOnDropHandle<()> {
         sender,
         chats: Mutex::default(),
     };
-    AbortOnDropHandle::new(tokio::spawn(run(Arc::new(telegram), news)))
+    tokio::spawn(run(Arc::new(telegram), news)).into()
 }
 
 impl Observer {

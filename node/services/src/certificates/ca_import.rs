@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use tokio::time::sleep;
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     catalog::{Authority, Change, Conditions, Fault, Kind, Name, Rejected, SHOWN, Verb, members},
     json::{Json, Members, write_value},
 };
@@ -18,8 +19,11 @@ use crate::catalog::{Refused, Sealer, refused};
 /// What the authority of a new cluster is called.
 const FIRST: &str = "default";
 /// Between two tries: the cluster may have no majority yet.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(100),
+    max: Duration::from_secs(10),
+    jitter: Jitter::None,
+};
 
 impl Signers {
     /// A change of an authority as it may be written down: its key is sealed, if it brings one, and belongs to its
@@ -91,7 +95,7 @@ impl Signers {
                 return;
             },
         };
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
         let signs = |one: &Known| one.authority.signs_for_all();
         while !self.authorities().iter().any(signs) {
             match self.found(authority.signer()).await {
@@ -106,8 +110,8 @@ impl Signers {
                 },
                 Err(error) => tracing::debug!(%error, "cannot import the local CA yet"),
             }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(BACKOFF.delay(retries, 0)).await;
+            retries += 1;
         }
     }
 

@@ -1,11 +1,13 @@
 //! Records the certificates that devices use for the first time, so that they can be listed, watched for expiry and revoked.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use rustls::pki_types::CertificateDer;
-use tokio::time::sleep;
-use umbel_actors::CertificateError;
+use umbel_actors::{
+    CertificateError,
+    tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
+};
 use umbel_core::{
     certificate::{Certificate, Expect, PEM_BYTES_MAX, hour},
     ids::DeviceId,
@@ -19,30 +21,35 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 /// Certificates that are recorded concurrently. It bounds the load that this adds to a storm of connects.
 const BATCH: usize = 256;
 
-/// Runs until it is dropped.
-pub(super) async fn record_all(desk: &CertificateService, access: &AccessControl) {
+pub(super) fn spawn(service: &CertificateService, access: &Arc<AccessControl>) -> TaskHandle {
+    let state = (service.clone(), Arc::clone(access));
+    Task::new("certificate_first_use")
+        .every(POLL_EVERY)
+        .spawn(state, |(service, access)| {
+            Box::pin(record_batch(service, access))
+        })
+}
+
+async fn record_batch(service: &CertificateService, access: &AccessControl) -> TaskResult {
     let queue = access.first_uses();
-    loop {
-        let batch = queue.take(BATCH);
-        let mut is_busy = batch.len() == BATCH;
-        if !batch.is_empty() {
-            let cas = desk.authorities();
-            let writes = batch
-                .iter()
-                .map(|(leaf, device)| desk.record(leaf, device, &cas));
-            let results = join_all(writes.collect::<Vec<_>>()).await;
-            for (entry, result) in batch.into_iter().zip(results) {
-                if let Err(error) = result {
-                    tracing::debug!(%error, device = %entry.1, "cannot record a certificate yet");
-                    queue.put_back(entry);
-                    is_busy = false;
-                }
-            }
-        }
-        if !is_busy {
-            sleep(POLL_EVERY).await;
+    let batch = queue.take(BATCH);
+    let mut outcome = match batch.len() {
+        0 => return Ok(Next::Scheduled),
+        BATCH => Ok(Next::After(Duration::ZERO)),
+        _ => Ok(Next::Scheduled),
+    };
+    let cas = service.authorities();
+    let writes = batch
+        .iter()
+        .map(|(leaf, device)| service.record(leaf, device, &cas));
+    let results = join_all(writes.collect::<Vec<_>>()).await;
+    for (entry, result) in batch.into_iter().zip(results) {
+        if let Err(error) = result {
+            outcome = Err(TaskError::Transient(format!("device {}: {error}", entry.1)));
+            queue.put_back(entry);
         }
     }
+    outcome
 }
 
 impl CertificateService {

@@ -15,7 +15,7 @@ mod issuer;
 mod key_generator;
 mod parse;
 pub mod policies;
-mod policy_updates;
+pub(crate) mod policy_updates;
 mod records;
 mod retire;
 pub mod revocations;

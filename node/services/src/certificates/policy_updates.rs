@@ -1,10 +1,8 @@
 //! Tells all nodes what is attached to a certificate from now on, so that connections go on under it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep},
@@ -12,7 +10,7 @@ use tokio::{
 use umbel_core::ids::NodeId;
 
 use crate::{
-    cluster::{Answer, Ask, ClusterService},
+    cluster::{ClusterService, rpc::NodeRpc},
     identity::Attachment,
 };
 
@@ -43,10 +41,10 @@ impl ClusterService {
 
     /// Tells every node, this one included. When it returns, those that can be reached have judged.
     pub(crate) async fn attached(&self, attachment: Attachment) {
-        let ask = Ask::Attached(Box::new(attachment.clone()));
-        let told = self.ask_all(&ask, JUDGED_WITHIN);
-        let (told, ()) = tokio::join!(told, self.heard(attachment));
-        let left = self.without(&told);
+        let request = ApplyPolicies(Box::new(attachment.clone()));
+        let replies = self.call_peers(request.clone(), JUDGED_WITHIN);
+        let (replies, ()) = tokio::join!(replies, self.heard(attachment));
+        let left = replies.missing;
         if left.is_empty() {
             return;
         }
@@ -56,31 +54,34 @@ impl ClusterService {
         };
         let this = self.clone();
         drop(tokio::spawn(async move {
-            this.tell_again(left, &ask).await;
+            this.tell_again(left, &request).await;
             drop(turn);
         }));
     }
 
-    /// Nodes of the cluster that gave no answer.
-    fn without(&self, told: &BTreeMap<NodeId, Answer>) -> BTreeSet<NodeId> {
-        let peers = self.0.nodes.peers().into_iter();
-        let peers = peers.map(|peer| peer.node);
-        peers.filter(|node| !told.contains_key(node)).collect()
-    }
-
-    async fn tell_again(&self, mut left: BTreeSet<NodeId>, ask: &Ask) {
+    async fn tell_again(&self, mut left: Vec<NodeId>, request: &ApplyPolicies) {
         for _ in 0..ATTEMPTS {
             sleep(AGAIN_EVERY).await;
-            let members = self.without(&BTreeMap::new());
+            let members = self.peer_ids();
             left.retain(|node| members.contains(node));
-            for node in left.clone() {
-                if self.ask_one(node, ask.clone(), JUDGED_WITHIN).await.is_ok() {
-                    left.remove(&node);
-                }
-            }
+            let replies = self.call_nodes(left, request.clone(), JUDGED_WITHIN);
+            left = replies.await.missing;
             if left.is_empty() {
                 return;
             }
         }
+    }
+}
+
+/// Reauthorizes the connections of a certificate with its new policies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ApplyPolicies(pub(crate) Box<Attachment>);
+
+impl NodeRpc for ApplyPolicies {
+    type Reply = bool;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.heard(*self.0).await;
+        Ok(true)
     }
 }

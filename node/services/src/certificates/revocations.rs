@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use tokio::task::spawn_blocking;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{sync::watch, task::spawn_blocking};
+use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 use umbel_cluster::meta::{Freshness, RevocationStore, Source};
 use umbel_mqtt::broker::Broker;
 
@@ -29,19 +29,13 @@ pub fn describe() {
 }
 
 /// Has it be known when certificates were used, and looks after those that end, as long as the handle is there.
-pub fn look_after(access: &Arc<AccessControl>, desk: CertificateService) -> AbortOnDropHandle<()> {
-    let access = Arc::clone(access);
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        let noting = usage::note_all(&desk, &access);
-        let tidying = usage::tidy(&desk, &access);
-        let recording = first_use::record_all(&desk, &access);
-        tokio::join!(
-            noting,
-            tidying,
-            recording,
-            desk.router.look_after_certificates()
-        );
-    }))
+pub fn look_after(access: &Arc<AccessControl>, service: &CertificateService) -> [TaskHandle; 4] {
+    [
+        usage::spawn(service, access),
+        usage::spawn_eviction(service, access),
+        first_use::spawn(service, access),
+        service.router.spawn_certificate_expiry(),
+    ]
 }
 
 /// Follows the list as long as the handle is there.
@@ -51,35 +45,50 @@ pub fn follow(
     freshness: &Freshness,
     broker: &Arc<Broker>,
     reauthorize: Box<dyn Fn() + Send + Sync>,
-) -> AbortOnDropHandle<()> {
-    let (access, broker) = (Arc::clone(access), Arc::clone(broker));
-    let revocations = Arc::clone(revocations);
-    let adopted = freshness.cache(Source::Revocations);
-    let mut heard = revocations.watch();
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut bans = 0;
-        loop {
-            let row = *heard.borrow_and_update();
-            let (certificates, devices) =
-                revocations.read(|revoked| (revoked.certificates(), revoked.bans()));
-            #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
-            gauge!(REFUSED).set(certificates as f64);
-            if certificates > 0 {
-                let (access, broker) = (Arc::clone(&access), Arc::clone(&broker));
-                let ended = spawn_blocking(move || {
-                    broker.end_revoked(&|principal| access.has_revoked(principal))
-                });
-                let ended = ended.await.unwrap_or_default();
-                counter!(ENDED).increment(ended as u64);
-            }
-            // What a connection has to be asked for itself is when its certificate was made.
-            if std::mem::replace(&mut bans, devices) != devices {
-                reauthorize();
-            }
-            adopted.send_replace(row);
-            if heard.changed().await.is_err() {
-                return;
-            }
+) -> TaskHandle {
+    let enforcer = Enforcer {
+        access: Arc::clone(access),
+        broker: Arc::clone(broker),
+        revocations: Arc::clone(revocations),
+        adopted: freshness.cache(Source::Revocations),
+        reauthorize,
+        bans: 0,
+    };
+    Task::new("revocation_enforcement")
+        .on(revocations.watch())
+        .spawn(enforcer, |enforcer| Box::pin(enforcer.run()))
+}
+
+struct Enforcer {
+    access: Arc<AccessControl>,
+    broker: Arc<Broker>,
+    revocations: Arc<RevocationStore>,
+    adopted: watch::Sender<u64>,
+    reauthorize: Box<dyn Fn() + Send + Sync>,
+    bans: u64,
+}
+
+impl Enforcer {
+    async fn run(&mut self) -> TaskResult {
+        let row = *self.revocations.watch().borrow();
+        let (certificates, devices) = self
+            .revocations
+            .read(|revoked| (revoked.certificates(), revoked.bans()));
+        #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
+        gauge!(REFUSED).set(certificates as f64);
+        let ended = if certificates > 0 {
+            let (access, broker) = (Arc::clone(&self.access), Arc::clone(&self.broker));
+            spawn_blocking(move || broker.end_revoked(&|principal| access.has_revoked(principal)))
+                .await
+        } else {
+            Ok(0)
+        };
+        // What a connection has to be asked for itself is when its certificate was made.
+        if std::mem::replace(&mut self.bans, devices) != devices {
+            (self.reauthorize)();
         }
-    }))
+        self.adopted.send_replace(row);
+        counter!(ENDED).increment(ended? as u64);
+        Ok(Next::Scheduled)
+    }
 }

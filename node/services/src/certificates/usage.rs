@@ -1,9 +1,9 @@
 //! Has the owners note which certificates were used: a few entries of the log for all that came since the last time, instead of
 //! one for each connect. What a new certificate replaces is over then.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use tokio::time::{MissedTickBehavior, interval};
+use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 
 use super::CertificateService;
 use crate::identity::AccessControl;
@@ -16,13 +16,14 @@ const TOGETHER_MAX: usize = 256;
 /// How soon it is forgotten which policies certificates have that nobody is connected with.
 const TIDY_EVERY: Duration = Duration::from_mins(1);
 
-/// Forgets such certificates as long as somebody waits for it.
-pub(super) async fn tidy(desk: &CertificateService, access: &AccessControl) {
-    let mut ticks = interval(TIDY_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let broker = &desk.cluster.0.broker;
+/// Starts the task that evicts the cached policies of certificates without a connection.
+pub(super) fn spawn_eviction(
+    service: &CertificateService,
+    access: &Arc<AccessControl>,
+) -> TaskHandle {
+    let (broker, access) = (Arc::clone(&service.cluster.0.broker), Arc::clone(access));
+    let task = Task::new("policy_cache_eviction").every(TIDY_EVERY);
+    task.spawn_fn(move || {
         access.tidy(|see| {
             let look = |principal: &str| {
                 see(principal);
@@ -30,33 +31,30 @@ pub(super) async fn tidy(desk: &CertificateService, access: &AccessControl) {
             };
             drop(broker.bearers(&look));
         });
-    }
+        Next::Scheduled
+    })
 }
 
-/// Notes uses as long as somebody waits for it.
-pub(super) async fn note_all(desk: &CertificateService, access: &AccessControl) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        loop {
-            let due = access.uses().take(TOGETHER_MAX);
-            if due.is_empty() {
-                break;
-            }
-            let replaced = match desk.router.note_certificate_uses(&due).await {
-                Ok(replaced) => replaced,
-                Err(refused) => {
-                    tracing::debug!(%refused, "cannot record certificate use; will retry");
-                    access.uses().put_back(due);
-                    break;
-                },
-            };
-            for (new, old) in replaced {
-                if let Err(refused) = desk.retire(new, old).await {
-                    tracing::debug!(%refused, certificate = %old, "cannot deactivate a renewed certificate yet");
-                }
-            }
+pub(super) fn spawn(service: &CertificateService, access: &Arc<AccessControl>) -> TaskHandle {
+    let state = (service.clone(), Arc::clone(access));
+    Task::new("certificate_usage")
+        .every(EVERY)
+        .spawn(state, |(service, access)| {
+            Box::pin(record_batch(service, access))
+        })
+}
+
+async fn record_batch(service: &CertificateService, access: &AccessControl) -> TaskResult {
+    let due = access.uses().take(TOGETHER_MAX);
+    if due.is_empty() {
+        return Ok(Next::Scheduled);
+    }
+    let recorded = service.router.note_certificate_uses(&due).await;
+    let replaced = recorded.inspect_err(|_| access.uses().put_back(due))?;
+    for (new, old) in replaced {
+        if let Err(refused) = service.retire(new, old).await {
+            tracing::debug!(%refused, certificate = %old, "cannot deactivate a renewed certificate yet");
         }
     }
+    Ok(Next::After(Duration::ZERO))
 }

@@ -3,10 +3,11 @@
 mod diagnostics;
 mod model;
 mod peers;
+pub(crate) mod rpc;
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt as _, FutureExt, StreamExt as _, stream};
+use futures_util::{FutureExt, FutureExt as _, StreamExt as _, stream};
 use umbel_actors::{DeviceView, FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     ids::{ClientId, ShardId},
@@ -15,11 +16,12 @@ use umbel_core::{
 };
 use umbel_mqtt::broker::{Broker, Kick, PublishRefused, SubscriptionView, diagnostics::Ask};
 
+use crate::{access::Caller, cluster::ClusterService};
+
 pub use self::{
     diagnostics::Diagnosis,
     model::{Client, Session},
 };
-use crate::{access::Caller, cluster::ClusterService};
 
 /// Records of a page of clients that are asked for at once; some are on other nodes.
 const RECORDS_AT_ONCE: usize = 32;

@@ -1,13 +1,19 @@
 //! What other nodes know of sessions and connections, for the HTTP edge.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use umbel_actors::{Refused, ports::BoxFuture};
-use umbel_core::{cluster::Release, ids::ClientId, message::Message};
+use umbel_core::{ids::ClientId, message::Message};
 use umbel_mqtt::broker::{ClientView, Kick, SubscriptionView, diagnostics};
 
-use super::diagnostics::Diagnosis;
-use crate::cluster::{Answer, Ask, ClusterService};
+use super::{
+    diagnostics::Diagnosis,
+    rpc::{
+        Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
+        SendDirect,
+    },
+};
+use crate::cluster::{ClusterService, rpc::WireRequest};
 
 /// One view of a client out of those of several nodes: the connection of whoever has it (the latest, if a take-over is
 /// on its way), the session of whoever keeps it.
@@ -79,24 +85,10 @@ mod tests {
 const WITHIN: Duration = Duration::from_secs(2);
 
 impl ClusterService {
-    async fn asked(&self, ask: Ask) -> impl Iterator<Item = Answer> {
-        self.ask_all(&ask, WITHIN).await.into_values()
-    }
-
-    /// To look at a million sessions takes a moment.
-    pub(crate) async fn diagnose_here(
-        &self,
-        ask: diagnostics::Ask,
-    ) -> Result<diagnostics::Answer, String> {
-        let broker = Arc::clone(&self.0.broker);
-        let answer = tokio::task::spawn_blocking(move || broker.diagnose(&ask).1).await;
-        answer.map_err(|error| error.to_string())
-    }
-
     /// Whether any other node did it.
-    async fn done(&self, ask: Ask) -> bool {
-        let mut answers = self.asked(ask).await;
-        answers.any(|answer| matches!(answer, Answer::Done(true)))
+    async fn done(&self, request: impl WireRequest<Reply = bool>) -> bool {
+        let replies = self.call_peers(request, WITHIN).await;
+        replies.into_values().any(|is_done| is_done)
     }
 
     /// Their views of clients, up to `limit` from each node, in no order. A client whose connection is at one node and
@@ -108,37 +100,27 @@ impl ClusterService {
     ) -> BoxFuture<'_, Vec<ClientView>> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         Box::pin(async move {
-            let mut all = Vec::new();
-            for answer in self.asked(Ask::Clients { after, limit }).await {
-                if let Answer::Clients(views) = answer {
-                    all.extend(views);
-                }
-            }
-            all
+            let replies = self.call_peers(ListClients { after, limit }, WITHIN).await;
+            replies.into_values().flatten().collect()
         })
     }
 
     /// Their views of one client.
     pub(super) fn client_on_peers(&self, id: ClientId) -> BoxFuture<'_, Vec<ClientView>> {
         Box::pin(async move {
-            let knows_targets = self.0.nodes.oldest_release() >= Release::V0_2;
-            let ask = if knows_targets {
-                Ask::Connection(id)
-            } else {
-                Ask::Client(id)
-            };
-            let mut all = Vec::new();
-            for answer in self.asked(ask).await {
-                if let Answer::Connection(Some(mut view), target) = answer {
-                    if let Some(connection) = &mut view.connection {
-                        connection.target = target;
-                    }
-                    all.push(view);
-                } else if let Answer::Client(view) = answer {
-                    all.extend(view);
-                }
+            if !self.supports::<GetConnection>() {
+                let replies = self.call_peers(GetClient(id), WITHIN).await;
+                return replies.into_values().flatten().collect();
             }
-            all
+            let replies = self.call_peers(GetConnection(id), WITHIN).await;
+            let views = replies.into_values().filter_map(|(view, target)| {
+                let mut view = view?;
+                if let Some(connection) = &mut view.connection {
+                    connection.target = target;
+                }
+                Some(view)
+            });
+            views.collect()
         })
     }
 
@@ -148,18 +130,14 @@ impl ClusterService {
         id: ClientId,
     ) -> BoxFuture<'_, Option<Vec<SubscriptionView>>> {
         Box::pin(async move {
-            for answer in self.asked(Ask::Subscriptions(id)).await {
-                if let Answer::Subscriptions(Some(found)) = answer {
-                    return Some(found);
-                }
-            }
-            None
+            let replies = self.call_peers(ListSubscriptions(id), WITHIN).await;
+            replies.into_values().flatten().next()
         })
     }
 
     /// Ends a connection, wherever it is; false if nobody has it.
     pub(super) fn kick_on_peers(&self, id: ClientId, how: Kick) -> BoxFuture<'_, bool> {
-        Box::pin(self.done(Ask::Kick {
+        Box::pin(self.done(DisconnectClient {
             client: id,
             kick: how,
         }))
@@ -171,18 +149,13 @@ impl ClusterService {
         ask: diagnostics::Ask,
     ) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
         Box::pin(async move {
-            if self.0.nodes.oldest_release() < Release::V0_2 {
+            if !self.supports::<Diagnose>() {
                 return Err(Refused::Unavailable);
             }
             let mut all = Diagnosis::default();
-            let mut answers = self.ask_all(&Ask::Diagnose(ask), WITHIN).await;
-            for peer in self.0.nodes.peers() {
-                if let Some(Answer::Diagnosis(answer)) = answers.remove(&peer.node) {
-                    all.answers.insert(peer.node, answer);
-                } else {
-                    all.missing.push(peer.node);
-                }
-            }
+            let replies = self.call_peers(Diagnose(ask), WITHIN).await;
+            all.answers.extend(replies.by_node);
+            all.missing = replies.missing;
             Ok(all)
         })
     }
@@ -193,7 +166,7 @@ impl ClusterService {
         id: ClientId,
         message: Message,
     ) -> BoxFuture<'_, bool> {
-        Box::pin(self.done(Ask::SendDirect {
+        Box::pin(self.done(SendDirect {
             client: id,
             message: Box::new(message),
         }))

@@ -5,9 +5,9 @@ mod control_plane;
 mod model;
 pub mod peers;
 mod report;
-mod rpc;
+pub(crate) mod rpc;
 mod service;
-mod snapshot_readers;
+pub(crate) mod snapshot_readers;
 mod standalone;
 mod usage;
 mod views;
@@ -16,7 +16,7 @@ pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
     model::{BackupStream, Cluster, Denied, Node, NodeState, Nodes, Shards, Token},
     report::distance,
-    rpc::{Answer, Ask, Events, serve},
+    rpc::serve,
     service::{ClusterService, LocalNode},
     snapshot_readers::Cuts,
     standalone::Standalone,

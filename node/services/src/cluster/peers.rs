@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use umbel_actors::{
     FleetRouter,
     ports::{self, BoxFuture},
-    rpc::{FleetResponse, FleetRequest},
+    rpc::{FleetRequest, FleetResponse},
 };
 use umbel_cluster::{
     link::{Handler, Service, Transport},

@@ -6,16 +6,14 @@ use std::{
     time::Duration,
 };
 
-use tokio::task::{JoinSet, spawn_blocking};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 use umbel_actors::{
     LocalFleet,
     ports::{BoxFuture, Clock},
 };
 use umbel_cluster::{
-    ClockOffsets, Shards,
-    gossip::SECRET_BYTES,
-    link::{Service, Transport},
-    meta::sealing_key,
+    ClockOffsets, Shards, gossip::SECRET_BYTES, link::Transport, meta::sealing_key,
 };
 use umbel_core::{
     certificate::CertificateId,
@@ -24,17 +22,13 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_mqtt::broker::Broker;
-use umbel_storage::{
-    Ledger,
-    nodes::{Nodes, Reach},
-};
+use umbel_storage::{Ledger as _, nodes::Nodes};
 
 use super::{
     control_plane::ControlPlane,
     model::{BackupStream, Cluster, Denied, Node, Shard, Token},
-    peers::asked,
     report::{CopyReport, Report, ailments, clock_ailment},
-    rpc::{Answer, Ask},
+    rpc::NodeRpc,
     snapshot_readers::Cuts,
     usage::{ClusterUsage, UsageLog},
     views::World,
@@ -42,7 +36,6 @@ use super::{
 use crate::{
     backup::{self, Wrapped},
     events::LocalMedia,
-    feed,
     history::LocalHistory,
     identity::AccessControl,
     users,
@@ -116,111 +109,11 @@ impl ClusterService {
             .map_err(|error| Denied::Conflict(error.to_string()))
     }
 
-    /// Answers another node.
-    pub(super) async fn answer(&self, ask: Ask) -> Result<Answer, String> {
-        Ok(match ask {
-            Ask::Report => Answer::Report(self.report()),
-            Ask::Clients { after, limit } => {
-                let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-                Answer::Clients(self.0.broker.clients(after.as_ref(), limit))
-            },
-            Ask::Client(client) => Answer::Client(self.0.broker.client(&client)),
-            Ask::Connection(client) => {
-                let view = self.0.broker.client(&client);
-                let connection = view.as_ref().and_then(|view| view.connection.as_ref());
-                let target = connection.and_then(|connection| connection.target);
-                Answer::Connection(view, target)
-            },
-            Ask::Subscriptions(client) => {
-                Answer::Subscriptions(self.0.broker.subscriptions(&client))
-            },
-            Ask::Kick { client, kick } => Answer::Done(self.0.broker.kick(&client, kick)),
-            Ask::SendDirect { client, message } => {
-                Answer::Done(self.0.broker.send_direct(&client, *message))
-            },
-            Ask::History(query) => {
-                let answer = self.0.history.answer(*query).await;
-                Answer::History(Box::new(
-                    answer.ok_or("its history is starting or stopping")?,
-                ))
-            },
-            Ask::Cut(shard) => Answer::Cut(self.0.cuts.take(&self.0.shards, shard).await?),
-            Ask::CutCatalog => Answer::Cut(self.0.cuts.take_catalog(&self.0.shards).await?),
-            Ask::Events { from } => Answer::Events(feed::answer(&self.0.fleet, from).await),
-            Ask::Part { ticket, offset } => Answer::Part(self.0.cuts.part(ticket, offset).await?),
-            Ask::Diagnose(ask) => Answer::Diagnosis(self.diagnose_here(ask).await?),
-            Ask::Sinks(ask) => Answer::Sinks(self.answer_for_sinks(ask).await?),
-            Ask::Media(ask) => Answer::Media(Box::pin(self.answer_for_media(ask)).await?),
-            Ask::Usage { limit } => Answer::Usage(self.0.usage.newest(limit)),
-            Ask::Bearers(ids) => Answer::Bearers(self.bearers_here(&ids)),
-            Ask::Attached(attachment) => {
-                self.heard(*attachment).await;
-                Answer::Done(true)
-            },
-        })
-    }
-
-    fn bearers_here(&self, ids: &[CertificateId]) -> Vec<ClientId> {
-        let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
-        let is_one = |principal: &str| ids.iter().any(|id| id == principal);
-        self.0.broker.bearers(&is_one)
-    }
-
     /// Who is connected with these certificates, to any node that answers.
     pub(crate) async fn bearers(&self, ids: &[CertificateId]) -> BTreeSet<ClientId> {
-        let ask = Ask::Bearers(ids.to_vec());
-        let elsewhere = self.ask_all(&ask, REPORT_WITHIN).await;
-        let mut all: BTreeSet<_> = self.bearers_here(ids).into_iter().collect();
-        for answer in elsewhere.into_values() {
-            if let Answer::Bearers(some) = answer {
-                all.extend(some);
-            }
-        }
-        all
-    }
-
-    /// Asks every node that can be spoken to; those that do not answer in time are not in the result.
-    pub(crate) async fn ask_all(&self, ask: &Ask, within: Duration) -> BTreeMap<NodeId, Answer> {
-        let mut answers = BTreeMap::new();
-        let Some(transport) = &self.0.transport else {
-            return answers;
-        };
-        let mut asking = JoinSet::new();
-        for peer in self.0.nodes.peers() {
-            if peer.reach == Reach::Connected {
-                let answer = asked(transport, peer.node, Service::Operator, ask, within);
-                asking.spawn(async move {
-                    let answer: Result<Answer, _> = answer.await;
-                    (peer.node, answer)
-                });
-            }
-        }
-        while let Some(done) = asking.join_next().await {
-            match done {
-                Ok((node, Ok(answer))) => drop(answers.insert(node, answer)),
-                Ok((_, Err(error))) => tracing::debug!(%error, "an operator's question"),
-                Err(panic) => tracing::error!(%panic, "a request task for another node failed"),
-            }
-        }
-        answers
-    }
-
-    /// One question to one node, this one included.
-    pub(crate) async fn ask_one(
-        &self,
-        to: NodeId,
-        ask: Ask,
-        within: Duration,
-    ) -> Result<Answer, String> {
-        if to == self.0.nodes.me() {
-            return self.answer(ask).await;
-        }
-        let transport = self.0.transport.as_ref();
-        let transport = transport.ok_or_else(|| format!("there is no node {to}"))?;
-        let answer = asked(transport, to, Service::Operator, &ask, within);
-        answer
-            .await
-            .map_err(|error: umbel_storage::PeerError| error.to_string())
+        let request = FindCertificateClients(ids.to_vec());
+        let replies = self.call_all(request, REPORT_WITHIN).await;
+        replies.into_values().flatten().collect()
     }
 
     /// How many shards the cluster has.
@@ -245,28 +138,9 @@ impl ClusterService {
     }
 
     async fn reports(&self) -> BTreeMap<NodeId, Report> {
-        let answers = self.ask_all(&Ask::Report, REPORT_WITHIN).await;
-        let reports = answers
-            .into_iter()
-            .filter_map(|(node, answer)| match answer {
-                Answer::Report(report) => Some((node, report)),
-                Answer::Clients(_)
-                | Answer::Client(_)
-                | Answer::Subscriptions(_)
-                | Answer::Done(_)
-                | Answer::Sinks(_)
-                | Answer::History(_)
-                | Answer::Media(_)
-                | Answer::Usage(_)
-                | Answer::Cut(_)
-                | Answer::Part(_)
-                | Answer::Connection(..)
-                | Answer::Events(_)
-                | Answer::Diagnosis(_)
-                | Answer::Bearers(_) => None,
-            });
-        let mut reports: BTreeMap<_, _> = reports.collect();
-        reports.insert(self.0.nodes.me(), self.report());
+        let replies = self.call_peers(GetReport, REPORT_WITHIN).await;
+        let mut reports = BTreeMap::from([(self.0.nodes.me(), self.report())]);
+        reports.extend(replies.by_node);
         reports
     }
 
@@ -400,5 +274,31 @@ impl ClusterService {
             let parts: BackupStream = backup::stream(self.clone(), key, now);
             Ok(parts)
         })
+    }
+}
+
+/// Reads the health and the replicas of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetReport;
+
+impl NodeRpc for GetReport {
+    type Reply = Report;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(cluster.report())
+    }
+}
+
+/// Lists the clients that are connected to a node with one of these certificates.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindCertificateClients(pub(crate) Vec<CertificateId>);
+
+impl NodeRpc for FindCertificateClients {
+    type Reply = Vec<ClientId>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let ids: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        let is_one = |principal: &str| ids.iter().any(|id| id == principal);
+        Ok(cluster.0.broker.bearers(&is_one))
     }
 }

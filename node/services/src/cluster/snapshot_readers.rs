@@ -14,6 +14,8 @@ use umbel_cluster::Shards;
 use umbel_core::ids::ShardId;
 use umbel_storage::{Table, snapshot};
 
+use super::{ClusterService, rpc::NodeRpc};
+
 /// Bytes of a part: a few make the link busy, and none keeps it from more urgent things for long.
 const PART_BYTES: usize = 512 << 10;
 /// Snapshots read at the same time. Each holds an open file; a backup reads one after the other.
@@ -119,6 +121,44 @@ impl Cuts {
         self.open
             .lock()
             .retain(|_, open| open.touched.elapsed() < SILENCE_MAX);
+    }
+}
+
+/// Opens a snapshot on the shard's owner, for [`ReadSnapshot`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotShard(pub(crate) ShardId);
+
+impl NodeRpc for SnapshotShard {
+    type Reply = Cut;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.take(&cluster.0.shards, self.0).await
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadSnapshot {
+    pub(crate) ticket: u64,
+    pub(crate) offset: u64,
+}
+
+impl NodeRpc for ReadSnapshot {
+    type Reply = Part;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.part(self.ticket, self.offset).await
+    }
+}
+
+/// Opens a snapshot on the leader of the meta group, for [`ReadSnapshot`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotCatalog;
+
+impl NodeRpc for SnapshotCatalog {
+    type Reply = Cut;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.take_catalog(&cluster.0.shards).await
     }
 }
 

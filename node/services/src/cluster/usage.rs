@@ -1,19 +1,13 @@
 //! The recent usage samples of this node and of the others. `compose/usage.rs` takes the samples.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use umbel_core::{cluster::Release, time::Timestamp};
+use umbel_core::time::Timestamp;
 use utoipa::ToSchema;
 
-use super::{
-    rpc::{Answer, Ask},
-    service::ClusterService,
-};
+use super::{rpc::NodeRpc, service::ClusterService};
 use crate::time::Moment;
 
 /// The recent usage of all nodes.
@@ -112,34 +106,37 @@ impl UsageLog {
 
 impl ClusterService {
     pub(super) async fn usage_of_all(&self, limit: u16) -> ClusterUsage {
-        let nodes = &self.0.nodes;
-        let mut answers = BTreeMap::from([(nodes.me(), Answer::Usage(self.0.usage.newest(limit)))]);
-        if nodes.oldest_release() >= Release::V0_3 {
-            answers.extend(self.ask_all(&Ask::Usage { limit }, TIMEOUT).await);
-        }
-        let missing = nodes
-            .peers()
-            .into_iter()
-            .filter(|peer| !answers.contains_key(&peer.node));
-        let missing_nodes = missing.map(|peer| peer.node.0).collect();
-        let items = answers.into_iter().filter_map(|(node, answer)| {
-            let Answer::Usage(samples) = answer else {
-                return None;
-            };
+        let replies = self.call_all(GetUsage { limit }, TIMEOUT).await;
+        let missing_nodes = replies.missing.iter().map(|node| node.0).collect();
+        let items = replies.by_node.into_iter().map(|(node, samples)| {
             let samples = samples.into_iter().map(|(at, usage)| UsageSample {
                 at: at.into(),
                 usage,
             });
-            Some(NodeUsage {
+            NodeUsage {
                 node: node.0,
                 samples: samples.collect(),
-            })
+            }
         });
         ClusterUsage {
             interval_seconds: UsageLog::INTERVAL_MILLIS / 1000,
             items: items.collect(),
             missing_nodes,
         }
+    }
+}
+
+/// Reads the newest samples of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetUsage {
+    pub(crate) limit: u16,
+}
+
+impl NodeRpc for GetUsage {
+    type Reply = Vec<(Timestamp, Usage)>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(cluster.0.usage.newest(self.limit))
     }
 }
 

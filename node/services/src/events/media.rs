@@ -3,9 +3,12 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tokio::{sync::Mutex, time::sleep};
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::{EventStore, FleetRouter, Refused, ports::Clock};
+use tokio::sync::Mutex;
+use umbel_actors::{
+    EventStore, FleetRouter, Refused,
+    ports::Clock,
+    tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
+};
 use umbel_core::{
     event::{MediaFile, Place},
     time::Timestamp,
@@ -54,7 +57,7 @@ impl LocalMedia {
         (router, shards): (&FleetRouter, u16),
         nodes: &Arc<dyn Nodes>,
         clock: &Arc<dyn Clock>,
-    ) -> io::Result<(Self, AbortOnDropHandle<()>)> {
+    ) -> io::Result<(Self, [TaskHandle; 2])> {
         let keep = (settings.event_retention, settings.files.keep);
         let machine = Machine {
             clock: Arc::clone(clock),
@@ -70,44 +73,47 @@ impl LocalMedia {
             nodes: Arc::clone(nodes),
             collecting: Arc::default(),
         };
-        let own = media.clone();
-        let rounds = tokio::spawn(async move {
-            tokio::join!(own.expire(keep), own.clean());
-        });
-        Ok((media, AbortOnDropHandle::new(rounds)))
+        let expiry = Task::new("event_expiry")
+            .every(ROUND_EVERY)
+            .spawn((media.clone(), keep), |(media, keep)| {
+                Box::pin(media.expire(*keep))
+            });
+        let cleanup = Task::new("media_cleanup")
+            .every(ROUND_EVERY)
+            .spawn((media.clone(), true), |(media, is_first)| {
+                Box::pin(media.clean(std::mem::take(is_first)))
+            });
+        Ok((media, [expiry, cleanup]))
     }
 
-    async fn expire(&self, (events, files): (Duration, Duration)) {
-        loop {
-            let has_more = self.router.local().expire_events(events, files).await;
-            sleep(if has_more { ROUND_AGAIN } else { ROUND_EVERY }).await;
-        }
+    async fn expire(&self, (events, files): (Duration, Duration)) -> TaskResult {
+        let has_more = self.router.local().expire_events(events, files).await?;
+        Ok(if has_more {
+            Next::After(ROUND_AGAIN)
+        } else {
+            Next::Scheduled
+        })
     }
 
-    async fn clean(&self) {
-        if let Err(error) = self.files.measure().await {
+    async fn clean(&self, is_first: bool) -> TaskResult {
+        if is_first && let Err(error) = self.files.measure().await {
             tracing::warn!(%error, "cannot measure the disk usage of media files: their quota may be exceeded");
         }
-        let mut has_failed = false;
-        loop {
-            let expired = self.files.delete_expired().await.map_err(Uncollected::from);
-            // A node that has no files asks nobody.
-            let is_used = self.files.used_bytes() > 0 || self.files.place() == Place::Bucket;
-            let collected = if is_used {
-                self.collect().await
-            } else {
-                Ok(())
-            };
-            let round = expired.and(collected).and(self.settle().await);
-            match &round {
-                Err(Uncollected::Media(error)) if !has_failed => {
-                    tracing::warn!(%error, "cannot delete media files; will retry");
-                },
-                Err(error) => tracing::debug!(%error, "media file deletion is delayed"),
-                Ok(()) => {},
-            }
-            has_failed = matches!(round, Err(Uncollected::Media(_)));
-            sleep(ROUND_EVERY).await;
+
+        let expired = self.files.delete_expired().await.map_err(Uncollected::from);
+        // A node that has no files asks nobody.
+        let is_used = self.files.used_bytes() > 0 || self.files.place() == Place::Bucket;
+        let collected = if is_used {
+            self.collect().await
+        } else {
+            Ok(())
+        };
+        match expired.and(collected).and(self.settle().await) {
+            Ok(()) => Ok(Next::Scheduled),
+            Err(Uncollected::Refused(why)) => Err(why.into()),
+            Err(Uncollected::Media(error)) => Err(TaskError::Failed(format!(
+                "cannot delete media files: {error}"
+            ))),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Events of devices together with their media: the file first, then the row that names it; and reading through any node.
 
 mod media;
-mod peers;
+pub(crate) mod peers;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
@@ -12,10 +12,7 @@ use umbel_core::{
 };
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
 
-pub use self::{
-    media::{LocalMedia, MediaSettings},
-    peers::{MediaAnswer, MediaAsk},
-};
+pub use self::media::{LocalMedia, MediaSettings};
 use crate::{
     Services,
     cluster::ClusterService,

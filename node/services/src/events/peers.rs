@@ -3,65 +3,25 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{TryStreamExt as _, future::join_all};
+use futures_util::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{ports::BoxFuture, responses, rpc::Variant};
 use umbel_core::{
     event::{MediaFile, Place},
     ids::NodeId,
 };
 use umbel_media::{Media, MediaError};
 
-use crate::cluster::{Answer, Ask, ClusterService};
+use crate::cluster::{
+    ClusterService,
+    rpc::{NodeRpc, requests},
+};
 
 /// A disk is read, or files are deleted. A node that is down is not waited for.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// A question about the media of a node. New ones go to the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MediaAsk {
-    Read {
-        file: MediaFile,
-        offset: u64,
-        bytes: u32,
-    },
-    /// Delete now what no event holds any more.
-    Collect,
-}
-
-/// Its answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MediaAnswer {
-    Chunk(Bytes),
-    Gone,
-    Collected,
-}
-
 impl ClusterService {
-    pub(crate) async fn answer_for_media(&self, ask: MediaAsk) -> Result<MediaAnswer, String> {
-        let MediaAsk::Read {
-            file,
-            offset,
-            bytes,
-        } = ask
-        else {
-            let collected = timeout(WITHIN, self.0.media.collect()).await;
-            let collected = collected.map_err(|late| late.to_string())?;
-            return collected
-                .map(|()| MediaAnswer::Collected)
-                .map_err(|why| why.to_string());
-        };
-        match self.media().read(file, offset, bytes as usize).await {
-            Ok(chunk) => Ok(MediaAnswer::Chunk(chunk)),
-            Err(MediaError::Gone) => Ok(MediaAnswer::Gone),
-            Err(error) => {
-                tracing::error!(%error, "cannot read a media file for another node");
-                Err(error.to_string())
-            },
-        }
-    }
-
     /// Those of this one.
     pub fn media(&self) -> &Media {
         &self.0.media.files
@@ -86,29 +46,90 @@ impl ClusterService {
                 return Err(MediaError::Gone);
             }
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-            let ask = Ask::Media(MediaAsk::Read {
+            let request = ReadMedia {
                 file,
                 offset,
                 bytes,
-            });
-            match self.ask_one(node, ask, WITHIN).await {
-                Ok(Answer::Media(MediaAnswer::Chunk(chunk))) => Ok(chunk),
-                Ok(Answer::Media(MediaAnswer::Gone)) => Err(MediaError::Gone),
-                Ok(_) | Err(_) => Err(MediaError::Away(node)),
+            };
+            match self.call(node, request, WITHIN).await {
+                Ok(chunk) => chunk.ok_or(MediaError::Gone),
+                Err(_) => Err(MediaError::Away(node)),
             }
         })
     }
 
     /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
     pub(crate) fn collect_media(&self) -> BoxFuture<'_, Vec<NodeId>> {
-        Box::pin(async move {
-            let peers = self.0.nodes.peers().into_iter().map(|peer| peer.node);
-            let asked = peers.chain([self.0.nodes.me()]).map(|node| async move {
-                let answer = self.ask_one(node, Ask::Media(MediaAsk::Collect), WITHIN);
-                answer.await.is_err().then_some(node)
-            });
-            let pending = join_all(asked.collect::<Vec<_>>()).await;
-            pending.into_iter().flatten().collect()
-        })
+        Box::pin(async { self.call_all(CollectMedia, WITHIN).await.missing })
+    }
+}
+
+requests! {
+    enum MediaRequest -> MediaResponse {
+        Read(ReadMedia) since V0_2,
+        Collect(CollectMedia) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub(crate) enum MediaResponse {
+        Chunk(Bytes),
+        Gone,
+        Collected(()),
+    }
+}
+
+impl Variant<MediaResponse> for Option<Bytes> {
+    fn into_enum(self) -> MediaResponse {
+        self.map_or(MediaResponse::Gone, MediaResponse::Chunk)
+    }
+
+    fn from_enum(response: MediaResponse) -> Option<Self> {
+        match response {
+            MediaResponse::Chunk(chunk) => Some(Some(chunk)),
+            MediaResponse::Gone => Some(None),
+            MediaResponse::Collected(()) => None,
+        }
+    }
+}
+
+/// The reply is `None` if the file is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadMedia {
+    pub(crate) file: MediaFile,
+    pub(crate) offset: u64,
+    pub(crate) bytes: u32,
+}
+
+impl NodeRpc for ReadMedia {
+    type Reply = Option<Bytes>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let read = cluster
+            .media()
+            .read(self.file, self.offset, self.bytes as usize);
+        match Box::pin(read).await {
+            Ok(chunk) => Ok(Some(chunk)),
+            Err(MediaError::Gone) => Ok(None),
+            Err(error) => {
+                tracing::error!(%error, "cannot read a media file for another node");
+                Err(error.to_string())
+            },
+        }
+    }
+}
+
+/// Deletes the files that no event refers to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CollectMedia;
+
+impl NodeRpc for CollectMedia {
+    type Reply = ();
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let collected = timeout(WITHIN, Box::pin(cluster.0.media.collect())).await;
+        let collected = collected.map_err(|late| late.to_string())?;
+        collected.map_err(|why| why.to_string())
     }
 }

@@ -1,7 +1,7 @@
 //! The stream of device changes from all nodes.
 
 mod model;
-mod peers;
+pub(crate) mod peers;
 mod relay;
 
 use std::{pin::Pin, sync::Arc};
@@ -12,7 +12,6 @@ use umbel_actors::{Delivery, Events, FleetRouter};
 use self::relay::Relay;
 pub use self::{
     model::{CHANGES, Change, Event},
-    peers::answer,
     relay::Carried,
 };
 use crate::cluster::ClusterService;

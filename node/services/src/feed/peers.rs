@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::stream;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -13,8 +14,8 @@ use umbel_actors::{Delivery, LocalFleet};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Reach;
 
-use super::{EventStream, Feed, carried};
-use crate::cluster::{Answer, Ask, ClusterService, Events};
+use super::{Carried, EventStream, Feed, carried};
+use crate::cluster::{ClusterService, rpc::NodeRpc};
 
 /// How long a node waits for something to happen before it says that nothing did.
 const QUIET_MAX: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ const EVENTS_MAX: usize = 256;
 const WAITING_MAX: usize = 1024;
 
 /// Answers another node.
-pub async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
+async fn answer(fleet: &LocalFleet, from: Option<u64>) -> Events {
     let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
     let mut answer = Events {
         told: Vec::new(),
@@ -88,10 +89,8 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<Feed>) {
 async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed>) {
     let mut from = None;
     loop {
-        let answer = cluster
-            .ask_one(node, Ask::Events { from }, ANSWER_WITHIN)
-            .await;
-        let Ok(Answer::Events(answer)) = answer else {
+        let answer = cluster.call(node, PollFeed { from }, ANSWER_WITHIN).await;
+        let Ok(answer) = answer else {
             let is_known = cluster.0.nodes.peers().iter().any(|peer| peer.node == node);
             if !is_known || sender.is_closed() {
                 return;
@@ -107,5 +106,29 @@ async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed
                 return;
             }
         }
+    }
+}
+
+/// What happened on a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Events {
+    pub(crate) told: Vec<Carried>,
+    /// Where to go on.
+    pub(crate) next: u64,
+    /// Some were lost before these.
+    pub(crate) has_gap: bool,
+}
+
+/// Long-polls the feed of a node, from one of its sequence numbers or from now.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PollFeed {
+    pub(crate) from: Option<u64>,
+}
+
+impl NodeRpc for PollFeed {
+    type Reply = Events;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(answer(&cluster.0.fleet, self.from).await)
     }
 }

@@ -2,7 +2,7 @@
 
 pub mod presence;
 mod recorder;
-mod service;
+pub(crate) mod service;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 

@@ -3,16 +3,15 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures_util::future::join_all;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{cluster::Release, ids::NodeId};
+use umbel_core::ids::NodeId;
 use umbel_history::{Answer, Exceeded, Query};
 use utoipa::ToSchema;
 
 use crate::{
     Services,
-    cluster::{self, Ask, ClusterService},
+    cluster::{ClusterService, rpc::NodeRpc},
     error::{Kind, ServiceError},
 };
 
@@ -118,34 +117,31 @@ impl HistoryService {
             let known = map.nodes.get(node);
             known.is_none_or(|known| known.profile.roles.shards)
         };
-        let peers = self
-            .cluster
-            .0
-            .nodes
-            .peers()
-            .into_iter()
-            .map(|peer| peer.node);
-        let mut nodes: Vec<_> = peers.filter(has_history).chain([me]).collect();
-        // The same order on every node, for the pages of a timeline.
-        nodes.sort_unstable();
-        let may_ask = self.cluster.0.nodes.oldest_release() >= Release::V0_2;
-        let asked = nodes.iter().copied().map(|node| {
-            let ask = Ask::History(Box::new(query.clone()));
-            async move {
-                (may_ask || node == me).then_some(())?;
-                self.cluster.ask_one(node, ask, WITHIN).await.ok()
-            }
-        });
-        let answers = join_all(asked.collect::<Vec<_>>()).await;
+        let peers = self.cluster.peer_ids().into_iter();
+        let nodes = peers.filter(has_history).chain([me]).collect();
+        let request = QueryHistory(Box::new(query.clone()));
+        let replies = self.cluster.call_nodes(nodes, request, WITHIN).await;
         let mut all = Gathered::default();
-        for (node, answer) in nodes.iter().zip(answers) {
-            if let Some(cluster::Answer::History(answer)) = answer {
-                all.damaged.extend(answer.is_damaged.then_some(node));
-                all.answer.merge(*answer, &query);
-            } else {
-                all.missing.insert(*node);
-            }
+        all.missing.extend(replies.missing);
+        // The same order on every node, for the pages of a timeline.
+        for (node, answer) in replies.by_node {
+            all.damaged.extend(answer.is_damaged.then_some(node));
+            all.answer.merge(*answer, &query);
         }
         all
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct QueryHistory(pub(crate) Box<Query>);
+
+impl NodeRpc for QueryHistory {
+    type Reply = Box<Answer>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let reply = cluster.0.history.answer(*self.0).await;
+        Ok(Box::new(
+            reply.ok_or("its history is starting or stopping")?,
+        ))
     }
 }

@@ -5,13 +5,17 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use metrics::gauge;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{
-    Executions, FleetRouter, Refused, RolloutProgress, metrics::ROLLOUTS, ports::Clock,
+    Executions, FleetRouter, Refused, RolloutProgress,
+    metrics::ROLLOUTS,
+    ports::Clock,
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     catalog::{Change, Conditions, Kind, Tags, Verb},
     execution::{Status, jobs},
     rollout::{
@@ -24,8 +28,11 @@ use super::gates;
 /// Who the driver is in the history of a rollout. No user can have this name.
 pub const BY: &str = "$umbel";
 /// Between two looks: the pause doubles while nothing happens.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(800);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(50),
+    max: Duration::from_millis(800),
+    jitter: Jitter::None,
+};
 /// Devices of a rollout that are released between two looks at its abort rules.
 const RELEASES_MAX: u64 = 2_000;
 /// Rollouts whose counts travel in one message.
@@ -46,6 +53,13 @@ struct Memory {
     check: Option<AbortOnDropHandle<()>>,
 }
 
+struct RunState {
+    rollouts: watch::Receiver<Arc<Rollouts>>,
+    memories: BTreeMap<u64, Memory>,
+    /// Runs since a rollout last changed or released a device.
+    idle_runs: u32,
+}
+
 impl Driver {
     pub(super) fn new(
         catalog: Arc<CatalogStore>,
@@ -59,24 +73,35 @@ impl Driver {
         }
     }
 
-    pub(super) async fn run(self, mut heard: watch::Receiver<Arc<Rollouts>>) {
-        let (mut memories, mut pause) = (BTreeMap::new(), PAUSE_MIN);
-        loop {
-            let rollouts = Arc::clone(&heard.borrow_and_update());
-            show(&rollouts);
-            pause = match self.look(&rollouts, &mut memories).await {
-                Ok(true) => PAUSE_MIN,
-                Ok(false) | Err(_) => PAUSE_MAX.min(pause * 2),
-            };
-            let is_needed = rollouts.iter().any(|rollout| is_driven(rollout));
-            tokio::select! {
-                () = sleep(pause), if is_needed => {},
-                changed = heard.changed() => match changed {
-                    Ok(()) => pause = PAUSE_MIN / 2,
-                    Err(_stopped) => return,
-                },
-            }
+    pub(super) fn spawn(self, rollouts: watch::Receiver<Arc<Rollouts>>) -> TaskHandle {
+        let task = Task::new("rollout_driver")
+            .on(rollouts.clone())
+            .backoff(BACKOFF);
+        let state = RunState {
+            rollouts,
+            memories: BTreeMap::new(),
+            idle_runs: 0,
+        };
+        task.spawn((self, state), |(driver, state)| Box::pin(driver.run(state)))
+    }
+
+    async fn run(&self, state: &mut RunState) -> TaskResult {
+        let (rollouts, has_changed) = {
+            let latest = state.rollouts.borrow_and_update();
+            (Arc::clone(&latest), latest.has_changed())
+        };
+        show(&rollouts);
+        if !rollouts.iter().any(|rollout| is_driven(rollout)) {
+            state.memories.clear();
+            return Ok(Next::Scheduled);
         }
+        let has_released = self.look(&rollouts, &mut state.memories).await?;
+        state.idle_runs = if has_released || has_changed {
+            0
+        } else {
+            state.idle_runs.saturating_add(1)
+        };
+        Ok(Next::After(BACKOFF.delay(state.idle_runs, 0)))
     }
 
     /// Takes one step with each rollout; tells whether devices were released.

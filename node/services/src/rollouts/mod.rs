@@ -7,8 +7,11 @@ mod gates;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::{FleetRouter, ports::Clock};
+use umbel_actors::{
+    FleetRouter, LocalFleet,
+    ports::Clock,
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Change, Decision, Fault, Rejected, decide},
@@ -18,42 +21,40 @@ use umbel_core::{
     time::Timestamp,
 };
 
-pub use self::driver::BY;
 use self::driver::Driver;
+
+pub use self::driver::BY;
 
 /// Has this node take its part in rollouts as long as the handle is there.
 pub fn start(
     catalog: &Arc<CatalogStore>,
     router: &FleetRouter,
     clock: Arc<dyn Clock>,
-) -> AbortOnDropHandle<()> {
-    let (catalog, router) = (Arc::clone(catalog), router.clone());
-    AbortOnDropHandle::new(tokio::spawn(async move {
-        let (tell, rollouts) = watch::channel(Arc::default());
-        let driver = Driver::new(Arc::clone(&catalog), router.clone(), clock);
-        tokio::join!(
-            follow(&catalog, &router, tell),
-            router.local().run_executions(),
-            Box::pin(driver.run(rollouts)),
-        );
-    }))
+) -> [TaskHandle; 3] {
+    let (tell, rollouts) = watch::channel(Arc::default());
+    let fleet = router.local().clone();
+    [
+        spawn_reload(Arc::clone(catalog), fleet.clone(), tell),
+        tokio::spawn(async move { fleet.run_executions().await }).into(),
+        Driver::new(Arc::clone(catalog), router.clone(), clock).spawn(rollouts),
+    ]
 }
 
-async fn follow(catalog: &CatalogStore, router: &FleetRouter, tell: watch::Sender<Arc<Rollouts>>) {
-    let mut heard = catalog.watch();
+fn spawn_reload(
+    catalog: Arc<CatalogStore>,
+    fleet: LocalFleet,
+    tell: watch::Sender<Arc<Rollouts>>,
+) -> TaskHandle {
     let mut rollouts = Arc::new(Rollouts::default());
-    loop {
-        let revision = *heard.borrow_and_update();
+    let task = Task::new("rollout_reload").on(catalog.watch());
+    task.spawn_fn(move || {
+        let revision = *catalog.watch().borrow();
         rollouts = Arc::new(catalog.read(|catalog| rollouts.next(catalog, revision)));
-        router
-            .local()
-            .adopt_configurations(|| catalog.read(resources));
-        router.local().adopt_rollouts(Arc::clone(&rollouts));
+        fleet.adopt_configurations(|| catalog.read(resources));
+        fleet.adopt_rollouts(Arc::clone(&rollouts));
         tell.send_replace(Arc::clone(&rollouts));
-        if heard.changed().await.is_err() {
-            return;
-        }
-    }
+        Next::Scheduled
+    })
 }
 
 /// Whether devices can be asked for what the targets of a rollout name: only a node knows which fields of shadows are indexed.

@@ -9,8 +9,10 @@ use std::{
 
 use ring::hmac;
 use tokio::{sync::watch, time::timeout};
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_actors::{
+    ports::{BoxFuture, Clock},
+    tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
+};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Change, Decision, Fault, Kind, Name, Rejected, Resource, decide},
@@ -49,7 +51,7 @@ pub struct SinkSettings {
 /// The sinks of this node, and what has them follow the catalog.
 pub struct SinkRunner {
     pub sinks: Arc<Sinks>,
-    follower: AbortOnDropHandle<()>,
+    follower: TaskHandle,
 }
 
 impl SinkRunner {
@@ -74,11 +76,18 @@ impl SinkRunner {
         };
         let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
         sinks.adopt(defined(catalog)).await;
-        let follower = tokio::spawn(follow(Arc::clone(catalog), Arc::clone(&sinks), adopted));
-        Self {
-            sinks,
-            follower: AbortOnDropHandle::new(follower),
-        }
+        let reloader = Reloader {
+            catalog: Arc::clone(catalog),
+            sinks: Arc::clone(&sinks),
+            adopted,
+            known: None,
+            has_orphans: false,
+        };
+        let follower = Task::new("sink_reload")
+            .every(ASK_AGAIN_EVERY)
+            .on(catalog.watch())
+            .spawn(reloader, |reloader| Box::pin(reloader.run()));
+        Self { sinks, follower }
     }
 
     /// What is not delivered by then waits on the disk for the next start.
@@ -94,31 +103,37 @@ impl SinkRunner {
     }
 }
 
-async fn follow(catalog: Arc<CatalogStore>, sinks: Arc<Sinks>, adopted: watch::Sender<u64>) {
-    let mut heard = catalog.watch();
-    // None before the first look.
-    let (mut known, mut has_orphans) = (None, false);
-    loop {
-        let revision = *heard.borrow_and_update();
+struct Reloader {
+    catalog: Arc<CatalogStore>,
+    sinks: Arc<Sinks>,
+    adopted: watch::Sender<u64>,
+    /// The revisions of the running sinks. `None` before the first run.
+    known: Option<Vec<u64>>,
+    has_orphans: bool,
+}
+
+impl Reloader {
+    async fn run(&mut self) -> TaskResult {
+        let (catalog, sinks) = (&self.catalog, &self.sinks);
+        let revision = *catalog.watch().borrow();
         let revisions = catalog.read(|catalog| {
             let all = catalog.list(Kind::Sink, None);
             Some(all.map(|(_, one)| one.revision).collect::<Vec<_>>())
         });
-        if known != revisions {
-            known = revisions;
-            sinks.adopt(defined(&catalog)).await;
-            has_orphans = !sinks.orphans().await.is_empty();
+        if self.known != revisions {
+            self.known = revisions;
+            sinks.adopt(defined(catalog)).await;
+            self.has_orphans = !sinks.orphans().await.is_empty();
         }
-        adopted.send_replace(revision);
+        self.adopted.send_replace(revision);
         // After a start this node may not have heard yet of a sink whose spool it has.
-        if has_orphans && catalog.catch_up().await.is_ok() {
-            sinks.adopt(defined(&catalog)).await;
+        if self.has_orphans {
+            catalog.catch_up().await.map_err(TaskError::transient)?;
+            sinks.adopt(defined(catalog)).await;
             sinks.delete_orphans().await;
-            has_orphans = false;
+            self.has_orphans = false;
         }
-        if let Ok(Err(_closed)) = timeout(ASK_AGAIN_EVERY, heard.changed()).await {
-            return;
-        }
+        Ok(Next::Scheduled)
     }
 }
 

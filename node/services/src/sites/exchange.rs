@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use umbel_actors::sites::{Change, Party, Task, Ticket, Verdict};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     device::LastError,
     site_sync::{Cloud, End, Greeting, Item, Link, Role},
     time::Timestamp,
@@ -28,8 +29,11 @@ use super::{
 /// How often it is looked whether an exchange is wanted.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// After a failure: at first, and at most.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_mins(1);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_secs(1),
+    max: Duration::from_mins(1),
+    jitter: Jitter::None,
+};
 /// Batches halve with each failure, down to this: a slow line may be the cause.
 const BATCH_BYTES_MIN: u32 = 8 << 10;
 /// Rounds that leave nothing behind, after which an exchange ends although devices go on changing.
@@ -54,7 +58,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
         mirrored: None,
         began: Timestamp::default(),
         commands: Commands::Unknown,
-        follow_up: BACKOFF_MIN,
+        follow_up: BACKOFF.first,
     };
     let mut dialer = None;
     loop {
@@ -75,7 +79,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: Cloud) {
             if this.commands == Commands::Waiting && waiting.elapsed() >= this.follow_up {
                 this.follow_up.saturating_mul(2)
             } else {
-                BACKOFF_MIN
+                BACKOFF.first
             };
     }
 }
@@ -393,7 +397,7 @@ impl Exchanges {
             let backoff = self
                 .failures
                 .checked_sub(1)
-                .map(|more| BACKOFF_MAX.min(BACKOFF_MIN * (1 << more.min(8))));
+                .map(|more| BACKOFF.delay(more, 0));
             let pause = link.pace.interval().min(backoff.unwrap_or(Duration::MAX));
             if began.elapsed() >= pause || link.requested > link.served {
                 return;
@@ -424,7 +428,7 @@ impl Exchanges {
                 Call::WaitWithCommands(edition)
             };
             if dialer.call(&call).await.is_err() {
-                sleep(BACKOFF_MIN).await;
+                sleep(BACKOFF.first).await;
             }
             return;
         }

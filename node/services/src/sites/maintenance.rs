@@ -6,9 +6,12 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::sites::{Party, Task};
+use umbel_actors::{
+    sites::{Party, Task},
+    tasks::{self, Next, TaskError, TaskHandle},
+};
 use umbel_core::site_sync::{Backlog, Cloud, End, Link, Role};
 
 use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};
@@ -18,22 +21,23 @@ const MEASURE_EVERY: Duration = Duration::from_secs(5);
 
 impl SiteService {
     /// Looks after links as long as the handle is there.
-    pub fn start(self: Arc<Self>) -> AbortOnDropHandle<()> {
-        let mut upkeep = Upkeep {
+    pub fn start(self: Arc<Self>) -> TaskHandle {
+        let upkeep = Upkeep {
             sites: self,
             exchanges: None,
             measured: BTreeSet::new(),
             wrong_clocks: BTreeSet::new(),
             measure_at: Instant::now(),
         };
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            loop {
-                if let Err(error) = Box::pin(upkeep.look()).await {
-                    tracing::debug!(%error, "the links of sites are looked after later");
-                }
-                sleep(LOOK_EVERY).await;
-            }
-        }))
+        let task = tasks::Task::new("site_maintenance").every(LOOK_EVERY);
+        task.spawn(upkeep, |upkeep| {
+            Box::pin(async move {
+                Box::pin(upkeep.look())
+                    .await
+                    .map_err(TaskError::transient)?;
+                Ok(Next::Scheduled)
+            })
+        })
     }
 
     /// Removes what a link left, and at last the link.

@@ -13,6 +13,7 @@ use rand::Rng as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     catalog::{Change, Conditions, Kind, Name, Rejected, User, Verb},
     people::secret::Purpose,
 };
@@ -34,8 +35,11 @@ const LETTERS: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
 /// Groups of five: 99 bits.
 const GROUPS: usize = 4;
 /// Between two tries: the cluster may have no majority yet.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(100),
+    max: Duration::from_secs(10),
+    jitter: Jitter::None,
+};
 
 /// How long a start waits for the first user: whoever tries a node out reads the password among the first lines.
 const FOUND_WITHIN: Duration = Duration::from_secs(3);
@@ -73,7 +77,7 @@ impl FirstUser {
     /// Makes `admin`, unless the cluster has a user already, and tells the password once. Of several nodes one does it.
     pub(super) async fn found(self, people: Arc<UserService>) {
         let mut made: Option<(String, String)> = None;
-        let mut pause = PAUSE_MIN;
+        let mut retries = 0;
         while !people.has_users() {
             if made.is_none() {
                 let password = new_password();
@@ -81,7 +85,7 @@ impl FirstUser {
                 made = hash.ok().map(|hash| (password, hash));
             }
             let Some((password, hash)) = &made else {
-                sleep(pause).await;
+                sleep(BACKOFF.delay(retries, 0)).await;
                 continue;
             };
             match people.make_admin(hash).await {
@@ -93,8 +97,8 @@ impl FirstUser {
                 Err(Refused::Rejected(Rejected::Exists(..))) => return,
                 Err(refused) => tracing::debug!(%refused, "there is no first user yet"),
             }
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(BACKOFF.delay(retries, 0)).await;
+            retries += 1;
         }
         if let Some((password, hash)) = &made
             && people.is_admin(hash)
@@ -130,7 +134,7 @@ impl FirstUser {
 impl UserService {
     /// Gives the first user a token that signs, and writes it down as tools of AWS read keys. Of several nodes one does it.
     pub(crate) async fn write_aws_credentials(&self, path: &Path) {
-        let (mut tried, mut pause) = (Vec::new(), PAUSE_MIN);
+        let (mut tried, mut retries) = (Vec::new(), 0);
         while let Err(refused) = self.make_aws_token(&mut tried).await {
             if let Refused::Rejected(why) = &refused
                 && !matches!(why, Rejected::TooOld { .. })
@@ -138,8 +142,8 @@ impl UserService {
                 break;
             }
             tracing::debug!(%refused, "there are no keys for tools of AWS yet");
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            sleep(BACKOFF.delay(retries, 0)).await;
+            retries += 1;
         }
         // The answer to an earlier try may have been lost.
         let Ok((_, secret)) = self.signer_of(AWS_TOKEN) else {

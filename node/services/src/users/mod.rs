@@ -25,14 +25,29 @@ mod token_usage;
 use std::{path::PathBuf, sync::Arc};
 
 use rand::{Rng as _, distr::Alphanumeric};
-use tokio::{sync::watch, task::JoinHandle};
-use umbel_actors::ports::{BoxFuture, Clock};
+use tokio::sync::watch;
+use umbel_actors::{
+    ports::{BoxFuture, Clock},
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_cluster::meta::{Freshness, Source};
 use umbel_core::{
     access::Rights,
     catalog::{Catalog, Change, Kind, Name, Outcome},
     people::secret::{self, Purpose, RANDOM},
     time::Timestamp,
+};
+
+use self::{
+    bootstrap::new_key,
+    directory::{Digest, Directory, hashed},
+    login_link::UsedLinks,
+    oidc::Oidc,
+};
+use crate::{
+    access::{Principal, Proof},
+    catalog::{CatalogService, Refused},
+    certificates::Vault,
 };
 
 pub use self::{
@@ -46,17 +61,6 @@ pub use self::{
     password_checks::{PasswordChecks, PasswordError},
     prepare::prepared,
     settings::{OidcSettings, UserSettings},
-};
-use self::{
-    bootstrap::new_key,
-    directory::{Digest, Directory, hashed},
-    login_link::UsedLinks,
-    oidc::Oidc,
-};
-use crate::{
-    access::{Principal, Proof},
-    catalog::{CatalogService, Refused},
-    certificates::Vault,
 };
 
 /// Who asks on this machine.
@@ -95,7 +99,7 @@ pub struct UserService {
     /// What opens secrets that are sealed.
     vault: Option<Arc<dyn Vault>>,
     freshness: Arc<Freshness>,
-    following: [JoinHandle<()>; 2],
+    _tasks: [TaskHandle; 2],
 }
 
 impl UserService {
@@ -128,18 +132,16 @@ impl UserService {
             move |revision| directory.refresh(revision, |read| records.read(read))
         };
         refresh(*heard.borrow_and_update());
-        let following = tokio::spawn(async move {
-            while heard.changed().await.is_ok() {
-                let revision = *heard.borrow_and_update();
-                let refresh = refresh.clone();
+        let task = Task::new("user_reload").on(heard.clone()).delayed();
+        let reload = task.spawn((heard, refresh), |(heard, refresh)| {
+            let (revision, refresh) = (*heard.borrow(), refresh.clone());
+            Box::pin(async move {
                 // With thousands of people it takes a while.
-                if let Err(error) = tokio::task::spawn_blocking(move || refresh(revision)).await {
-                    tracing::error!(%error, "cannot apply user changes on this node");
-                }
-            }
+                tokio::task::spawn_blocking(move || refresh(revision)).await?;
+                Ok(Next::Scheduled)
+            })
         });
-        let noting = token_usage::note_all(Arc::clone(&records), Arc::clone(&directory));
-        let following = [following, tokio::spawn(noting)];
+        let tasks = [reload, token_usage::spawn(&records, &directory)];
         let of_here = |rights| Principal {
             name: Arc::from(LOCAL),
             by: Proof::Local,
@@ -158,7 +160,7 @@ impl UserService {
             oidc: None,
             vault: None,
             freshness: Freshness::alone(),
-            following,
+            _tasks: tasks,
         }
     }
 
@@ -189,12 +191,6 @@ impl UserService {
         let outcome = self.records.change(change).await?;
         self.directory.knows(outcome.revision()).await;
         Ok(outcome)
-    }
-}
-
-impl Drop for UserService {
-    fn drop(&mut self) {
-        self.following.iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -384,7 +384,9 @@ async fn the_last_use_of_tokens_is_noted_together_and_once_an_hour() {
             .change(Kind::User, "anna", Verb::Merge(change))
             .await
             .unwrap();
-        since = token_usage::note(house.shelf.as_ref(), directory, since).await;
+        since = token_usage::note(house.shelf.as_ref(), directory, since)
+            .await
+            .expect("recorded");
     }
     let noted = |minutes: u64| {
         let at = NOW + Duration::from_mins(minutes);

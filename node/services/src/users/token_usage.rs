@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{MissedTickBehavior, interval};
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
 use umbel_core::{catalog::Name, time::Timestamp};
 
 use super::{Records, directory::Directory};
@@ -15,15 +15,19 @@ const RESOLUTION: Duration = Duration::from_hours(1);
 /// Tokens that are noted at once; others come next.
 const TOGETHER_MAX: usize = 1000;
 
-/// Notes uses as long as somebody waits for it.
-pub(super) async fn note_all(records: Arc<dyn Records>, directory: Arc<Directory>) {
-    let mut ticks = interval(EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut since = Timestamp::default();
-    loop {
-        ticks.tick().await;
-        since = note(records.as_ref(), &directory, since).await;
-    }
+pub(super) fn spawn(records: &Arc<dyn Records>, directory: &Arc<Directory>) -> TaskHandle {
+    let state = (
+        Arc::clone(records),
+        Arc::clone(directory),
+        Timestamp::default(),
+    );
+    let task = Task::new("token_usage").every(EVERY);
+    task.spawn(state, |(records, directory, since)| {
+        Box::pin(async move {
+            *since = note(records.as_ref(), directory, *since).await?;
+            Ok(Next::Scheduled)
+        })
+    })
 }
 
 /// Notes the uses since a time that are due. Returns the time from which on to look the next time.
@@ -31,7 +35,7 @@ pub(super) async fn note(
     records: &dyn Records,
     directory: &Directory,
     since: Timestamp,
-) -> Timestamp {
+) -> Result<Timestamp, TaskError> {
     let (known, mut last) = (directory.known(), since);
     let mut due: Vec<(Name, Timestamp)> = Vec::new();
     for (token, pass) in known.passes.iter() {
@@ -47,14 +51,8 @@ pub(super) async fn note(
     let is_more = due.len() > TOGETHER_MAX;
     due.truncate(TOGETHER_MAX);
     if due.is_empty() {
-        return last;
+        return Ok(last);
     }
-    match records.note_uses(due).await {
-        Ok(()) if !is_more => last,
-        Ok(()) => since,
-        Err(refused) => {
-            tracing::debug!(%refused, "the last uses of tokens are noted later");
-            since
-        },
-    }
+    records.note_uses(due).await.map_err(TaskError::transient)?;
+    Ok(if is_more { since } else { last })
 }

@@ -2,16 +2,39 @@
 
 use std::fmt::Debug;
 
-use serde::de::DeserializeOwned;
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use umbel_cluster::wire;
 use umbel_core::{
-    ids::{SessionEpoch, Term},
-    message::Qos,
+    certificate::CertificateId,
+    ids::{ClientId, NodeId, SessionEpoch, ShardId, Term},
+    message::{Message, Qos},
     time::Timestamp,
 };
-use umbel_mqtt::broker::ConnectionView;
+use umbel_mqtt::broker::{ClientView, ConnectionView, Kick, SubscriptionView, diagnostics};
 
-use super::*;
-use crate::cluster::report::CopyReport;
+use super::{NodeRequest, NodeResponse};
+use crate::{
+    certificates::policy_updates::ApplyPolicies,
+    clients::rpc::{
+        Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
+        SendDirect,
+    },
+    cluster::{
+        report::{CopyReport, Report},
+        service::{FindCertificateClients, GetReport},
+        snapshot_readers::{Cut, Part, ReadSnapshot, SnapshotCatalog, SnapshotShard},
+        usage::{GetUsage, Usage},
+    },
+    events::peers::{CollectMedia, MediaRequest, MediaResponse, ReadMedia},
+    feed::peers::{Events, PollFeed},
+    history::service::QueryHistory,
+    identity::Attachment,
+    sinks::rpc::{
+        DeleteDeadLetters, GetSinkStatuses, ListDeadLetters, RetryDeadLetters, SinkRequest,
+        SinkResponse,
+    },
+};
 
 const NOW: Timestamp = Timestamp::from_millis(6);
 
@@ -46,28 +69,49 @@ fn what_is_asked_for_operators_keeps_its_bytes() {
         policies: vec!["a".parse().expect("a name")],
     };
     for (ask, golden) in [
-        (Ask::Report, "00"),
-        (Ask::Clients { after, limit: 5 }, "0101016105"),
-        (Ask::Client(client.clone()), "020161"),
-        (Ask::Subscriptions(client.clone()), "030161"),
-        (Ask::Connection(client.clone()), "090161"),
+        (NodeRequest::Report(GetReport), "00"),
         (
-            Ask::Kick {
+            NodeRequest::Clients(ListClients { after, limit: 5 }),
+            "0101016105",
+        ),
+        (NodeRequest::Client(GetClient(client.clone())), "020161"),
+        (
+            NodeRequest::Subscriptions(ListSubscriptions(client.clone())),
+            "030161",
+        ),
+        (
+            NodeRequest::Connection(GetConnection(client.clone())),
+            "090161",
+        ),
+        (
+            NodeRequest::Disconnect(DisconnectClient {
                 client: client.clone(),
                 kick,
-            },
+            }),
             "0401610100",
         ),
         (
-            Ask::SendDirect { client, message },
+            NodeRequest::SendDirect(SendDirect { client, message }),
             "05016101740170010000060000",
         ),
-        (Ask::Cut(ShardId(3)), "0603"),
-        (Ask::Part { ticket, offset }, "070102"),
-        (Ask::Events { from }, "080104"),
-        (Ask::CutCatalog, "0a"),
-        (Ask::Bearers(Vec::new()), "0b00"),
-        (Ask::Attached(Box::new(attachment)), "0cID0306010161"),
+        (
+            NodeRequest::SnapshotShard(SnapshotShard(ShardId(3))),
+            "0603",
+        ),
+        (
+            NodeRequest::ReadSnapshot(ReadSnapshot { ticket, offset }),
+            "070102",
+        ),
+        (NodeRequest::PollFeed(PollFeed { from }), "080104"),
+        (NodeRequest::SnapshotCatalog(SnapshotCatalog), "0a"),
+        (
+            NodeRequest::CertificateClients(FindCertificateClients(Vec::new())),
+            "0b00",
+        ),
+        (
+            NodeRequest::ApplyPolicies(ApplyPolicies(Box::new(attachment))),
+            "0cID0306010161",
+        ),
     ] {
         keeps(&ask, &golden.replace("ID", &"ab".repeat(32)));
     }
@@ -140,24 +184,25 @@ fn what_is_answered_for_operators_keeps_its_bytes() {
     };
     for (answer, golden) in [
         (
-            Answer::Report(report()),
+            NodeResponse::Report(report()),
             "00017606070103016f0104050001016401010100010161",
         ),
         (
-            Answer::Clients(vec![client_view()]),
+            NodeResponse::Clients(vec![client_view()]),
             "0101016101070501fb2c013c000a00000109017401700601020304",
         ),
-        (Answer::Client(None), "0200"),
+        (NodeResponse::Client(None), "0200"),
         (
-            Answer::Subscriptions(Some(vec![subscription])),
+            NodeResponse::Subscriptions(Some(vec![subscription])),
             "0301010166020100",
         ),
-        (Answer::Done(true), "0401"),
-        (Answer::Cut(cut), "0501fb2c01"),
-        (Answer::Part(part), "0602616201"),
-        (Answer::Events(events), "0701060161027b7d0700"),
+        (NodeResponse::Done(true), "0401"),
+        (NodeResponse::ClientIds(vec![client()]), "09010161"),
+        (NodeResponse::Snapshot(cut), "0501fb2c01"),
+        (NodeResponse::SnapshotPart(part), "0602616201"),
+        (NodeResponse::Feed(events), "0701060161027b7d0700"),
         (
-            Answer::Connection(None, Some(([10, 0, 0, 1], 9).into())),
+            NodeResponse::Connection((None, Some(([10, 0, 0, 1], 9).into()))),
             "080001000a00000109",
         ),
     ] {
@@ -184,7 +229,10 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
         ),
         (Asked::Backlogs, "03"),
     ] {
-        keeps(&Ask::Diagnose(ask), &format!("0d{golden}"));
+        keeps(
+            &NodeRequest::Diagnose(Diagnose(ask)),
+            &format!("0d{golden}"),
+        );
     }
     let entries = vec![TraceEntry {
         number: 3,
@@ -212,7 +260,7 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
         (Told::Full, "01"),
         (Told::Backlogs(vec![backlog]), "02010161010203"),
     ] {
-        keeps(&Answer::Diagnosis(told), &format!("0a{golden}"));
+        keeps(&NodeResponse::Diagnosis(told), &format!("0a{golden}"));
     }
 }
 
@@ -222,18 +270,18 @@ fn what_is_said_of_sinks_keeps_its_bytes() {
     let sink = || "s".parse().expect("a name");
     let limit = 2;
     for (ask, golden) in [
-        (SinkAsk::Statuses, "00"),
+        (SinkRequest::Statuses(GetSinkStatuses), "00"),
         (
-            SinkAsk::DeadLetters {
+            SinkRequest::DeadLetters(ListDeadLetters {
                 sink: sink(),
                 limit,
-            },
+            }),
             "01017302",
         ),
-        (SinkAsk::Retry(sink()), "020173"),
-        (SinkAsk::Delete(sink()), "030173"),
+        (SinkRequest::Retry(RetryDeadLetters(sink())), "020173"),
+        (SinkRequest::Delete(DeleteDeadLetters(sink())), "030173"),
     ] {
-        keeps(&Ask::Sinks(ask), &format!("0e{golden}"));
+        keeps(&NodeRequest::Sinks(ask), &format!("0e{golden}"));
     }
     let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
     let status = Status {
@@ -267,16 +315,16 @@ fn what_is_said_of_sinks_keeps_its_bytes() {
     };
     for (answer, golden) in [
         (
-            SinkAnswer::Statuses([(sink(), status)].into()),
+            SinkResponse::Statuses([(sink(), status)].into()),
             "0001017303010203040005060708090a000106070165",
         ),
         (
-            SinkAnswer::DeadLetters(vec![letter]),
+            SinkResponse::DeadLetters(vec![letter]),
             "01010169070601720101640174000170",
         ),
-        (SinkAnswer::Count(3), "0203"),
+        (SinkResponse::Count(3), "0203"),
     ] {
-        keeps(&Answer::Sinks(answer), &format!("0b{golden}"));
+        keeps(&NodeResponse::Sinks(answer), &format!("0b{golden}"));
     }
 }
 
@@ -336,7 +384,10 @@ fn what_is_asked_of_histories_keeps_its_bytes() {
     );
     keeps(&queries, golden);
     let [.., named, _] = queries;
-    keeps(&Ask::History(Box::new(named)), "0f03000101610606");
+    keeps(
+        &NodeRequest::History(QueryHistory(Box::new(named))),
+        "0f03000101610606",
+    );
 }
 
 #[test]
@@ -392,7 +443,10 @@ fn what_histories_answer_keeps_its_bytes() {
     let golden = format!(
         "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
     );
-    keeps(&Answer::History(Box::new(answer)), &format!("0c{golden}"));
+    keeps(
+        &NodeResponse::History(Box::new(answer)),
+        &format!("0c{golden}"),
+    );
 }
 
 #[test]
@@ -401,16 +455,22 @@ fn questions_about_media_keep_their_bytes() {
 
     let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
     let place = Place::Node(NodeId(3));
-    let read = MediaAsk::Read {
+    let read = MediaRequest::Read(ReadMedia {
         file: MediaFile { id, place },
         offset: 4,
         bytes: 5,
-    };
-    keeps(&Ask::Media(read), "1000010200030405");
-    keeps(&Ask::Media(MediaAsk::Collect), "1001");
-    keeps(&Answer::Media(MediaAnswer::Chunk("a".into())), "0d000161");
-    keeps(&Answer::Media(MediaAnswer::Gone), "0d01");
-    keeps(&Answer::Media(MediaAnswer::Collected), "0d02");
+    });
+    keeps(&NodeRequest::Media(read), "1000010200030405");
+    keeps(
+        &NodeRequest::Media(MediaRequest::Collect(CollectMedia)),
+        "1001",
+    );
+    keeps(
+        &NodeResponse::Media(MediaResponse::Chunk("a".into())),
+        "0d000161",
+    );
+    keeps(&NodeResponse::Media(MediaResponse::Gone), "0d01");
+    keeps(&NodeResponse::Media(MediaResponse::Collected(())), "0d02");
 }
 
 #[test]
@@ -427,10 +487,10 @@ fn usage_messages_keep_their_bytes() {
         sent_per_second: None,
         dropped_per_second: Some(2.0),
     };
-    keeps(&Ask::Usage { limit: 7 }, "1107");
+    keeps(&NodeRequest::Usage(GetUsage { limit: 7 }), "1107");
     let (zero, two) = ("010000000000000000", "010000000000000040");
     keeps(
-        &Answer::Usage(vec![(NOW, usage)]),
+        &NodeResponse::Usage(vec![(NOW, usage)]),
         &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
     );
 }

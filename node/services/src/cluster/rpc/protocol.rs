@@ -1,0 +1,71 @@
+//! The wire enums. The position of a row is its tag on the wire, so rows are only appended.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use umbel_actors::responses;
+use umbel_core::{ids::ClientId, time::Timestamp};
+use umbel_mqtt::broker::{ClientView, SubscriptionView, diagnostics};
+
+use super::requests;
+use crate::{
+    certificates::policy_updates::ApplyPolicies,
+    clients::rpc::{
+        Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
+        SendDirect,
+    },
+    cluster::{
+        report::Report,
+        service::{FindCertificateClients, GetReport},
+        snapshot_readers::{Cut, Part, ReadSnapshot, SnapshotCatalog, SnapshotShard},
+        usage::{GetUsage, Usage},
+    },
+    events::peers::{MediaRequest, MediaResponse},
+    feed::peers::{Events, PollFeed},
+    history::service::QueryHistory,
+    sinks::rpc::{SinkRequest, SinkResponse},
+};
+
+requests! {
+    enum NodeRequest -> NodeResponse {
+        Report(GetReport) since FIRST,
+        Clients(ListClients) since FIRST,
+        Client(GetClient) since FIRST,
+        Subscriptions(ListSubscriptions) since FIRST,
+        Disconnect(DisconnectClient) since FIRST,
+        SendDirect(SendDirect) since FIRST,
+        SnapshotShard(SnapshotShard) since FIRST,
+        ReadSnapshot(ReadSnapshot) since FIRST,
+        PollFeed(PollFeed) since FIRST,
+        Connection(GetConnection) since V0_2,
+        SnapshotCatalog(SnapshotCatalog) since V0_2,
+        CertificateClients(FindCertificateClients) since V0_2,
+        ApplyPolicies(ApplyPolicies) since V0_2,
+        Diagnose(Diagnose) since V0_2,
+        Sinks(SinkRequest) since V0_2,
+        History(QueryHistory) since V0_2,
+        Media(MediaRequest) since V0_2,
+        Usage(GetUsage) since V0_3,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub(crate) enum NodeResponse {
+        Report(Report),
+        Clients(Vec<ClientView>),
+        Client(Option<ClientView>),
+        Subscriptions(Option<Vec<SubscriptionView>>),
+        Done(bool),
+        Snapshot(Cut),
+        SnapshotPart(Part),
+        Feed(Events),
+        Connection((Option<ClientView>, Option<SocketAddr>)),
+        ClientIds(Vec<ClientId>),
+        Diagnosis(diagnostics::Answer),
+        Sinks(SinkResponse),
+        History(Box<umbel_history::Answer>),
+        Media(MediaResponse),
+        Usage(Vec<(Timestamp, Usage)>),
+    }
+}

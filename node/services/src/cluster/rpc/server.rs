@@ -1,0 +1,55 @@
+//! The receiving side of a request.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use umbel_actors::ports::BoxFuture;
+use umbel_cluster::{
+    link::{Handler, Service, Transport},
+    wire,
+};
+use umbel_core::ids::NodeId;
+
+use super::{NodeRequest, NodeResponse, NodeRpc as _};
+use crate::cluster::{
+    peers::refused,
+    service::{ClusterService, LocalNode},
+};
+
+/// Lets other nodes ask this one.
+pub fn serve(transport: &Arc<dyn Transport>, cluster: &ClusterService) {
+    let handler = OperatorHandler(Arc::downgrade(&cluster.0));
+    transport.serve(Service::Operator, Arc::new(handler));
+}
+
+/// The transport outlives what it serves, and must not keep it alive.
+struct OperatorHandler(Weak<LocalNode>);
+
+impl Handler for OperatorHandler {
+    fn request(&self, _from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let Some(parts) = self.0.upgrade() else {
+            return refused("the node is stopping");
+        };
+        let cluster = ClusterService(parts);
+        match wire::decode(&body) {
+            Ok(request) => {
+                Box::pin(async move { Ok(wire::encode(&dispatch(&cluster, request).await?)) })
+            },
+            Err(error) => refused(&error.to_string()),
+        }
+    }
+
+    fn notice(&self, from: NodeId, _body: Bytes) {
+        // There are none in this release.
+        tracing::debug!(peer = from.0, "ignored a one-way operator message");
+    }
+}
+
+/// Boxed, so that the handlers are compiled once.
+#[inline(never)]
+pub(super) fn dispatch(
+    cluster: &ClusterService,
+    request: NodeRequest,
+) -> BoxFuture<'_, Result<NodeResponse, String>> {
+    Box::pin(request.handle(cluster))
+}
