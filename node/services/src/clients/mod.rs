@@ -7,7 +7,7 @@ pub(crate) mod rpc;
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt, FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use umbel_actors::{DeviceView, FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     ids::{ClientId, ShardId},

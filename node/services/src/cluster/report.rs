@@ -12,7 +12,7 @@ use umbel_core::{
 
 /// A node in its own words.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     /// Its release.
     pub version: String,
     /// When its process was started.
@@ -69,7 +69,7 @@ pub fn distance(ahead_ms: i64) -> String {
 
 /// A copy of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
+pub(crate) struct CopyReport {
     /// Of which shard.
     pub shard: ShardId,
     /// The word for what the node is in the shard's group.
@@ -88,7 +88,7 @@ pub struct CopyReport {
 
 impl CopyReport {
     /// From what the shards of this node say.
-    pub fn new(status: ShardStatus, members: Option<Members>) -> Self {
+    pub(crate) fn new(status: ShardStatus, members: Option<Members>) -> Self {
         let list = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
         Self {
             shard: status.shard,

@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// A snapshot that waits to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
+pub(crate) struct Cut {
     /// For asking for its parts.
     pub ticket: u64,
     /// Last entry of the log that is in it.
@@ -34,7 +34,7 @@ pub struct Cut {
 
 /// Bytes of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub(crate) struct Part {
     pub bytes: Bytes,
     /// Nothing follows.
     pub is_last: bool,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use umbel_actors::{ports::BoxFuture, responses, rpc::Variant};
