@@ -1,4 +1,4 @@
-//! A cluster of three on paper, and the API over it.
+//! The cluster routes, against a scripted control plane.
 
 use futures_util::{FutureExt, TryStreamExt as _};
 use umbel_core::ids::NodeId;

@@ -1,4 +1,4 @@
-//! The whole HTTP edge, against a backend of a few maps.
+//! The HTTP adapters, against real services in memory.
 
 #![expect(
     unreachable_pub,

@@ -24,7 +24,7 @@ use crate::node::TestNode;
 pub const MERGE: (&str, &str) = ("content-type", "application/merge-patch+json");
 pub const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// Our API over a backend, and what stops it.
+/// The HTTP API of a test node, with its stop signal.
 pub struct Api {
     pub node: TestNode,
     pub router: Router,

@@ -14,6 +14,8 @@ use umbel_cluster::Shards;
 use umbel_core::ids::ShardId;
 use umbel_storage::{Table, snapshot};
 
+use super::{ClusterService, rpc::NodeRpc};
+
 /// Bytes of a part: a few make the link busy, and none keeps it from more urgent things for long.
 const PART_BYTES: usize = 512 << 10;
 /// Snapshots read at the same time. Each holds an open file; a backup reads one after the other.
@@ -23,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 
 /// A snapshot that waits to be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
+pub(crate) struct Cut {
     /// For asking for its parts.
     pub ticket: u64,
     /// Last entry of the log that is in it.
@@ -32,7 +34,7 @@ pub struct Cut {
 
 /// Bytes of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub(crate) struct Part {
     pub bytes: Bytes,
     /// Nothing follows.
     pub is_last: bool,
@@ -119,6 +121,44 @@ impl Cuts {
         self.open
             .lock()
             .retain(|_, open| open.touched.elapsed() < SILENCE_MAX);
+    }
+}
+
+/// Opens a snapshot on the shard's owner, for [`ReadSnapshot`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotShard(pub(crate) ShardId);
+
+impl NodeRpc for SnapshotShard {
+    type Reply = Cut;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.take(&cluster.0.shards, self.0).await
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadSnapshot {
+    pub(crate) ticket: u64,
+    pub(crate) offset: u64,
+}
+
+impl NodeRpc for ReadSnapshot {
+    type Reply = Part;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.part(self.ticket, self.offset).await
+    }
+}
+
+/// Opens a snapshot on the leader of the meta group, for [`ReadSnapshot`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SnapshotCatalog;
+
+impl NodeRpc for SnapshotCatalog {
+    type Reply = Cut;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.cuts.take_catalog(&cluster.0.shards).await
     }
 }
 

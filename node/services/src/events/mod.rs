@@ -2,7 +2,7 @@
 
 mod ingest;
 mod media;
-mod peers;
+pub(crate) mod peers;
 
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
@@ -16,7 +16,6 @@ use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};
 pub use self::{
     ingest::{Incoming, Inline, is_new},
     media::{LocalMedia, MediaSettings},
-    peers::{MediaAnswer, MediaAsk},
 };
 use crate::{
     Services,

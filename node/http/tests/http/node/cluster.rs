@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use umbel_actors::{
     Refused,
     ports::{BoxFuture, Peers},
-    remote::{Answer, Verb},
+    rpc::{FleetRequest, FleetResponse},
 };
 use umbel_core::{
     cluster::{ClusterMap, Command},
@@ -119,13 +119,13 @@ impl Peers for ScriptedCluster {
     fn ask(
         &self,
         _: NodeId,
-        _: &Verb,
+        _: &FleetRequest,
         _: Duration,
-    ) -> BoxFuture<'static, Result<Answer, PeerError>> {
-        Box::pin(ready(Ok(Answer::Refused(*self.owner_error.lock()))))
+    ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
+        Box::pin(ready(Ok(FleetResponse::Refused(*self.owner_error.lock()))))
     }
 
-    fn tell(&self, _: NodeId, _: &Verb) -> Result<(), PeerError> {
+    fn tell(&self, _: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
         Ok(())
     }
 }

@@ -1,0 +1,185 @@
+//! The owners' part of alerts: each counts its devices for rules, and that of the first shard keeps alerts and deliveries in
+//! its rows.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use umbel_core::{
+    alert::{Alerts, Groups, History, Key, Probe, Row, Verdict},
+    device::{DeviceRecord, Kind, Known},
+    ids::{DeviceId, ShardId},
+    index::Tally,
+    query::Field,
+};
+use umbel_storage::{
+    codec,
+    table::{Table, Write},
+};
+
+use crate::{fleet::LocalFleet, model::Refused, search::query, shard::Shard};
+
+/// The shard whose owner evaluates rules and sends notifications.
+pub(crate) const HOME: ShardId = ShardId(0);
+/// Format of a row.
+const FORMAT: u8 = 1;
+/// Rows that are read at once.
+const ROWS: usize = 256;
+/// Rows that are committed together. An alert weighs 32 KiB at most, and a command may weigh 4 MiB.
+const WRITES_MAX: usize = 100;
+
+/// The stored alerts, and what the evaluations of this term have added. `None` before the first read and after a failed commit.
+pub(crate) type AlertCache = Option<Alerts>;
+
+impl LocalFleet {
+    /// Reads or changes the alerts, if this node owns them. What comes back was committed.
+    pub(super) async fn with_alerts<T>(
+        &self,
+        change: impl FnOnce(&mut Alerts) -> T,
+    ) -> Result<T, Refused> {
+        let shard = self.numbered(HOME).ok_or(Refused::NotOwner)?;
+        let mut writer = shard.alerts.lock(&shard).await?;
+        // Taken out, so that whatever ends this early leaves nothing in memory that is not stored.
+        let mut alerts = match writer.cache().take() {
+            Some(alerts) => alerts,
+            None => load(&shard)?,
+        };
+        let outcome = change(&mut alerts);
+        let writes = alerts.take_changes().into_iter().map(write);
+        for some in writes.collect::<Result<Vec<_>, _>>()?.chunks(WRITES_MAX) {
+            writer.commit(some.to_vec()).await?;
+        }
+        *writer.cache() = Some(alerts);
+        writer.ensure_term()?;
+        Ok(outcome)
+    }
+}
+
+fn load(shard: &Shard) -> Result<Alerts, Refused> {
+    let (stored, mut rows, mut after) = (shard.rows(), Vec::new(), None::<Vec<u8>>);
+    loop {
+        let pairs = stored.scan(Table::Alert, &[], after.as_deref(), ROWS)?;
+        for (_, value) in &pairs {
+            let row = codec::decode::<Row>(FORMAT, value);
+            rows.push(row.map_err(|why| stored.unreadable(&why))?);
+        }
+        if pairs.len() < ROWS {
+            return Ok(rows.into_iter().collect());
+        }
+        after = pairs.into_iter().next_back().map(|(key, _)| key);
+    }
+}
+
+pub(crate) fn write((key, row): (Key, Option<Row>)) -> Result<Write, Refused> {
+    let numbered = |kind: u8, id: u64| [[kind].as_slice(), &id.to_be_bytes()].concat();
+    let key = match key {
+        Key::Head => vec![b'h'],
+        Key::Delivery(id) => numbered(b'd', id),
+        Key::Alert(id) => numbered(b'a', id),
+        Key::Members(id) => numbered(b'm', id),
+    };
+    let Some(row) = row else {
+        return Ok(Write::delete(Table::Alert, key));
+    };
+    let value = codec::encode(FORMAT, &row).map_err(|_too_large| Refused::TooLarge)?;
+    Ok(Write::put(Table::Alert, key, value))
+}
+
+pub(super) async fn survey(
+    fleet: &LocalFleet,
+    shards: &[ShardId],
+    probe: Probe,
+    mut groups: Groups,
+) -> Result<Groups, Refused> {
+    let shards = fleet.owned(shards)?;
+    // Only a node that is newer knows fields that this one does not.
+    let by = probe.by.as_deref().map(Tally::field).transpose();
+    let by = by.map_err(|_unknown| Refused::Unavailable)?;
+    let read = move || {
+        for shard in &shards {
+            survey_shard(shard, &probe, by.as_ref(), &mut groups)?;
+        }
+        Ok(groups)
+    };
+    let counted = tokio::task::spawn_blocking(read).await;
+    counted.unwrap_or(Err(Refused::Stopping))
+}
+
+fn survey_shard(
+    shard: &Arc<Shard>,
+    probe: &Probe,
+    by: Option<&Field>,
+    groups: &mut Groups,
+) -> Result<(), Refused> {
+    let (term, now) = (shard.term()?, shard.common.clock.shared());
+    let listened = now.since(shard.taken_up_at());
+    let tracked = groups.tracked.clone();
+    let by_value = |device: &DeviceId, was_online| {
+        probe.concern.metric().map_or(Verdict::Fine, |metric| {
+            let table = shard.latest.read();
+            let latest = table.last_arrival(device, metric);
+            // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
+            let is_new = latest.is_none() && table.was_deleted(device);
+            // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
+            // including a device whose value the previous owner had.
+            let is_tracked = !is_new
+                && tracked.as_ref().map_or_else(
+                    || latest.is_some() || (was_online && listened < probe.concern.window()),
+                    |all| all.contains(device.as_str()),
+                );
+            probe.concern.judge_latest(
+                latest,
+                History {
+                    listened,
+                    is_tracked,
+                    was_online,
+                },
+                now,
+            )
+        })
+    };
+    let doubt = shard
+        .index
+        .read()
+        .survey(probe, (by, now), &by_value, groups);
+    let mut count = |device: &DeviceId, record: &DeviceRecord, flapping| {
+        let known = Known {
+            id: device.as_str(),
+            record,
+            flapping,
+        };
+        probe.count(
+            &known,
+            (by, now),
+            |was_online| by_value(device, was_online),
+            groups,
+        );
+    };
+    for device in doubt {
+        if let Some(view) = query::look(shard, device.clone())? {
+            count(&device, &view.record, view.flapping);
+        }
+    }
+    if probe.concern.metric().is_some() {
+        // A gateway can publish for an unregistered device.
+        let blank = DeviceRecord::new(Kind::Device, now);
+        for device in unregistered(shard, tracked.as_deref())
+            .iter()
+            .filter(|device| !shard.has_device(device))
+        {
+            count(device, &blank, false);
+        }
+    }
+    shard.still(term)
+}
+
+/// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
+/// or a shard move.
+fn unregistered(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
+    let (latest, shards) = (shard.latest.read(), shard.common.ledger.shards());
+    let lost = tracked
+        .into_iter()
+        .flatten()
+        .filter(|id| ShardId::of(id.as_str(), shards) == shard.id)
+        .filter_map(|id| DeviceId::parse(id).ok())
+        .filter(|device| latest.is_lost(device));
+    latest.unregistered().cloned().chain(lost).collect()
+}

@@ -1,0 +1,231 @@
+//! Questions about all devices: every owner is asked for its shards, and a part that is missing is an error. A list
+//! that is silently short would be taken for the truth.
+
+use umbel_core::{
+    ids::{ClientId, DeviceId, ShardId},
+    index::{DeviceMap, MapView, Sort, SortKey, Tally},
+};
+
+use super::{
+    query::PAGE_MAX,
+    rpc::{
+        CountAtSites, CountClients, CountDevices, ListDevices, ListQuarantined, ListSortedDevices,
+        MapDevices, QueryDevices, SortedPage,
+    },
+};
+use crate::{
+    configurations::rpc::GetConfigurationProgress,
+    model::{ConfigurationProgress, Counted, Counts, Filter, Page, Quarantined, Refused},
+    router::FleetRouter,
+    rpc::pagination::trim_page,
+};
+
+impl FleetRouter {
+    /// Shards of which nobody who can be asked is the owner.
+    pub fn out_of_reach(&self) -> Vec<ShardId> {
+        self.0.out_of_reach()
+    }
+
+    /// A page of devices in id order, of the whole cluster. Wakes nobody.
+    pub async fn devices(
+        &self,
+        filter: Filter,
+        after: Option<DeviceId>,
+        limit: usize,
+    ) -> Result<Page, Refused> {
+        let limit = limit.clamp(1, PAGE_MAX);
+        let asked = u32::try_from(limit).unwrap_or(u32::MAX);
+        // A node of 0.1 takes no query: what it lists is looked through here.
+        let takes_queries = self.0.supports::<Box<QueryDevices>>();
+        let pages = if let Some(query) = filter.query.as_ref().filter(|_| takes_queries) {
+            let request = |shards| {
+                Box::new(QueryDevices {
+                    shards,
+                    filter: filter.clone(),
+                    query: query.clone(),
+                    after: after.clone(),
+                    limit: asked,
+                })
+            };
+            self.0.scatter(request).await?
+        } else {
+            let request = |shards| ListDevices {
+                shards,
+                filter: filter.clone(),
+                after: after.clone(),
+                limit: asked,
+            };
+            self.0.scatter(request).await?
+        };
+        let cursors: Vec<_> = pages
+            .iter()
+            .filter_map(|page| page.next.clone().map(ClientId::from))
+            .collect();
+        let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
+        let next = trim_page(
+            &mut devices,
+            cursors,
+            limit,
+            |view| view.id.clone(),
+            Ord::cmp,
+        );
+        let next = next.and_then(|id| id.as_device());
+        let mut page = Page { devices, next };
+        if let Some(query) = filter.query.as_ref().filter(|_| !takes_queries) {
+            page.devices.retain(|device| query.matches(device));
+        }
+        Ok(page)
+    }
+
+    /// Numbers of the whole cluster.
+    pub async fn counts(&self) -> Result<Counts, Refused> {
+        let mut total = Counts::default();
+        for counts in self.0.scatter(|shards| CountClients { shards }).await? {
+            total.devices += counts.devices;
+            total.apps += counts.apps;
+            total.awake += counts.awake;
+            total.quarantined += counts.quarantined;
+        }
+        Ok(total)
+    }
+
+    /// How many devices are at each of these sites, in the whole cluster.
+    pub async fn devices_at(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
+        let mut total = vec![0; sites.len()];
+        let request = |shards| CountAtSites {
+            shards,
+            sites: sites.clone(),
+        };
+        for some in self.0.scatter(request).await? {
+            for (total, more) in total.iter_mut().zip(some) {
+                *total += more;
+            }
+        }
+        Ok(total)
+    }
+
+    /// How far the devices of the whole cluster are with their configurations.
+    pub async fn configured(&self) -> Result<ConfigurationProgress, Refused> {
+        let mut total = ConfigurationProgress::default();
+        if !self.0.supports::<GetConfigurationProgress>() {
+            // There are none yet.
+            return Ok(total);
+        }
+        for some in self
+            .0
+            .scatter(|shards| GetConfigurationProgress { shards })
+            .await?
+        {
+            total += some;
+        }
+        Ok(total)
+    }
+
+    /// The devices in quarantine, of the whole cluster, in id order.
+    pub async fn quarantined(&self) -> Result<Vec<Quarantined>, Refused> {
+        let mut all = self
+            .0
+            .scatter(|shards| ListQuarantined { shards })
+            .await?
+            .concat();
+        all.sort_by(|one, other| one.device.cmp(&other.device));
+        Ok(all)
+    }
+
+    /// Where the devices are that a filter takes, and the shards that nobody could read.
+    pub async fn map(
+        &self,
+        filter: Filter,
+        view: MapView,
+    ) -> Result<(DeviceMap, Vec<ShardId>), Refused> {
+        let request = |shards| {
+            Box::new(MapDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                view: view.clone(),
+            })
+        };
+        let (responses, missing) = self.0.gather(request).await?;
+        let mut map = DeviceMap::default();
+        for part in responses {
+            map += *part;
+        }
+        Ok((map, missing))
+    }
+
+    /// A page of devices in the order `sort`. Returns `None` while a node runs a release that cannot sort.
+    pub async fn sorted_devices(
+        &self,
+        filter: Filter,
+        sort: Sort,
+        after: Option<SortKey>,
+        limit: usize,
+    ) -> Result<Option<SortedPage>, Refused> {
+        if !self.0.supports::<Box<ListSortedDevices>>() {
+            return Ok(None);
+        }
+        let limit = limit.clamp(1, PAGE_MAX);
+        let request = |shards| {
+            Box::new(ListSortedDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                sort,
+                after: after.clone(),
+                limit: u32::try_from(limit).unwrap_or(u32::MAX),
+            })
+        };
+        let pages = self.0.scatter(request).await?;
+        let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
+        let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
+        let order = |one: &SortKey, other: &SortKey| sort.compare(one, other);
+        let next = trim_page(&mut devices, cursors, limit, |(key, _)| key.clone(), order);
+        Ok(Some(SortedPage { devices, next }))
+    }
+
+    /// How many devices a filter takes, and how many of them have each value of a field if one is named; and the shards that
+    /// nobody could read. A name that [`Tally::field`] refuses is refused.
+    pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+        if !self.0.supports::<Box<CountDevices>>() {
+            return self.tally_by_pages(filter, by).await;
+        }
+        let request = |shards| {
+            Box::new(CountDevices {
+                shards,
+                filter: filter.clone(),
+                query: filter.query.clone(),
+                by: by.clone(),
+            })
+        };
+        let (responses, missing) = self.0.gather(request).await?;
+        let mut tally = Tally::default();
+        for part in responses {
+            tally += *part;
+        }
+        Ok(Counted { tally, missing })
+    }
+
+    /// A node of 0.1 lists devices and does not count them.
+    async fn tally_by_pages(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
+        let by = by.map(|name| Tally::field(&name)).transpose();
+        let by = by.map_err(|_unknown| Refused::Unavailable)?;
+        let mut tally = Tally::default();
+        let mut after = None;
+        loop {
+            let page = self.devices(filter.clone(), after, PAGE_MAX).await?;
+            for device in &page.devices {
+                tally.add(device, by.as_ref());
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        tally.shorten(Tally::VALUES_MAX);
+        Ok(Counted {
+            tally,
+            ..Counted::default()
+        })
+    }
+}

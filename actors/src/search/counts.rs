@@ -1,0 +1,62 @@
+//! The owner's part of numbers of devices, which the index has.
+
+use std::sync::Arc;
+
+use umbel_core::{ids::ShardId, index::Tally, query::Field};
+
+use super::query;
+use crate::{
+    fleet::LocalFleet,
+    model::{Filter, Refused},
+    shard::Shard,
+};
+
+/// How many devices are at each of these sites.
+pub(super) fn at_sites(shards: &[Arc<Shard>], sites: &[String]) -> Vec<u64> {
+    let mut total = vec![0; sites.len()];
+    for shard in shards {
+        let index = shard.index.read();
+        for (total, site) in total.iter_mut().zip(sites) {
+            *total += index.at_site(site) as u64;
+        }
+    }
+    total
+}
+
+impl LocalFleet {
+    /// Counts devices of some shards of this node, by the values of a field if one is named.
+    pub(super) async fn tally_of(
+        &self,
+        shards: &[ShardId],
+        filter: Filter,
+        by: Option<String>,
+    ) -> Result<Tally, Refused> {
+        let shards = self.owned(shards)?;
+        // Only a node that is newer knows fields that this one does not: it asks again when all are.
+        let by = by.map(|name| Tally::field(&name)).transpose();
+        let by = by.map_err(|_unknown| Refused::Unavailable)?;
+        let read = move || {
+            let mut total = Tally::default();
+            for shard in &shards {
+                total += of_shard(shard, &filter, by.as_ref())?;
+            }
+            total.shorten(Tally::VALUES_MAX);
+            Ok(total)
+        };
+        tokio::task::spawn_blocking(read)
+            .await
+            .unwrap_or(Err(Refused::Stopping))
+    }
+}
+
+fn of_shard(shard: &Arc<Shard>, filter: &Filter, by: Option<&Field>) -> Result<Tally, Refused> {
+    let term = shard.term()?;
+    let (mut tally, doubt) = filter.find(shard, &shard.index.read()).tally(by);
+    for device in doubt {
+        if let Some(view) = query::look(shard, device)?.filter(|view| filter.takes(shard, view)) {
+            tally.add(&view, by);
+        }
+    }
+    shard.still(term)?;
+    Ok(tally)
+}

@@ -1,0 +1,54 @@
+//! The owner's part of questions about many devices.
+
+use std::sync::Arc;
+
+use umbel_core::ids::{DeviceId, ShardId};
+
+use super::query;
+use crate::{
+    fleet::LocalFleet,
+    model::{Counts, Filter, Page, Refused},
+    shard::Shard,
+};
+
+impl LocalFleet {
+    /// Numbers of some shards of this node.
+    pub(super) fn counts_of(&self, shards: &[ShardId]) -> Result<Counts, Refused> {
+        let shards = self.owned(shards)?;
+        let mut counts = Counts {
+            awake: self.common.awake.taken(),
+            ..Counts::default()
+        };
+        for shard in &shards {
+            for slot in shard.slots_after(None, usize::MAX) {
+                if let Some((is_device, presence)) = slot.standing() {
+                    let by = if is_device {
+                        &mut counts.devices
+                    } else {
+                        &mut counts.apps
+                    };
+                    by.count(presence);
+                }
+            }
+            counts.quarantined += shard.troubles.lock().quarantined_count();
+        }
+        Ok(counts)
+    }
+
+    /// A page of devices of some shards of this node.
+    pub(crate) async fn devices_of(
+        &self,
+        shards: &[ShardId],
+        filter: Filter,
+        after: Option<DeviceId>,
+        limit: usize,
+    ) -> Result<Page, Refused> {
+        let common = Arc::clone(&self.common);
+        let read = move |shards: &[Arc<Shard>]| {
+            query::devices(&common, shards, &filter, after.as_ref(), limit)
+        };
+        let mut page = self.read_all(shards, read).await?;
+        query::shorten(&mut page);
+        Ok(page)
+    }
+}

@@ -1,0 +1,125 @@
+//! The owners' answers about sites. The links lie in the first shard, whose owner looks after them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures_util::future::try_join_all;
+use umbel_core::{
+    ids::ShardId,
+    site_sync::{Content, Link},
+};
+use umbel_storage::table::{Table, Write};
+
+use super::{
+    bulk, merge_rules, queries,
+    rows::{self, Changes, LINK},
+    rpc::{Job, Party, SiteResponse, Task, Verdict},
+};
+use crate::{device::sync, fleet::LocalFleet, model::Refused, shard::Shard};
+
+/// The shard of the links.
+pub(crate) const HOME: ShardId = ShardId(0);
+
+pub(super) fn links(
+    shard: &Shard,
+    site: Option<String>,
+) -> Result<(BTreeMap<String, Link>, u64), Refused> {
+    let (stored, term) = (shard.rows(), shard.term()?);
+    let links = match site {
+        Some(site) => {
+            let link = rows::get(stored, Table::Replica, &format!("{LINK}{site}"))?;
+            link.map(|link| (site, link)).into_iter().collect()
+        },
+        None => rows::by_site(stored, LINK)?,
+    };
+    let restores = stored.skipped_versions()?;
+    shard.still(term).map(|()| (links, restores))
+}
+
+pub(super) async fn swap(
+    shard: &Shard,
+    site: &str,
+    (before, after): (Option<Link>, Option<Link>),
+) -> Result<bool, Refused> {
+    let mut writer = shard.sites.writer.lock(shard).await?;
+    let key = format!("{LINK}{site}");
+    let stored = rows::get(shard.rows(), Table::Replica, &key)?;
+    if stored == after || stored != before {
+        // It is so already if this was asked before, and the answer was lost.
+        return writer.ensure_term().map(|()| stored == after);
+    }
+    let write = match after {
+        Some(link) => rows::put(Table::Replica, key, &link)?,
+        None => Write::delete(Table::Replica, key),
+    };
+    writer.commit(vec![write]).await.map(|()| true)
+}
+
+pub(super) async fn each(
+    fleet: &LocalFleet,
+    shards: &[ShardId],
+    party: Party,
+    task: Task,
+) -> Result<SiteResponse, Refused> {
+    match task {
+        Task::Collect(bytes) => {
+            let collect = move |all: &[Arc<Shard>]| queries::collect(all, &party, bytes as usize);
+            fleet
+                .read_all(shards, collect)
+                .await
+                .map(SiteResponse::Collected)
+        },
+        Task::Conflicts(after, device, limit) => {
+            let find = move |all: &[Arc<Shard>]| {
+                let whose = (party.site.as_str(), device.as_ref());
+                queries::conflicts(all, whose, after.as_deref(), limit as usize)
+            };
+            fleet
+                .read_all(shards, find)
+                .await
+                .map(SiteResponse::Conflicts)
+        },
+        Task::Settle(receipts) => {
+            let all = fleet.owned(shards)?.into_iter();
+            try_join_all(all.map(|shard| bulk::settle(shard, &party, &receipts))).await?;
+            Ok(SiteResponse::Done(true))
+        },
+        Task::Fill(_) | Task::Show(_) | Task::Forget => {
+            let all = fleet.owned(shards)?.into_iter();
+            let done =
+                try_join_all(all.map(|shard| bulk::walk(shard, party.clone(), task.clone())))
+                    .await?;
+            Ok(SiteResponse::Done(!done.contains(&false)))
+        },
+    }
+}
+
+/// Works on a certificate that is no device's.
+pub(super) async fn loose(
+    shard: &Shard,
+    site: &str,
+    job: Job,
+) -> Result<(Verdict, Option<Content>), Refused> {
+    let mut writer = shard.sites.writer.lock(shard).await?;
+    let now = shard.common.clock.shared();
+    let Some(party) = shard.sites.party(Some(site)) else {
+        return Ok((Verdict::Later, None));
+    };
+    let (writes, content) = match job {
+        Job::Observe(item, content) => (
+            sync::observe_elsewhere(shard, &party, &item, &content)?,
+            None,
+        ),
+        Job::Receive(_, incoming) if incoming.item.is_written_at(party.end.other()) => {
+            let mut changes = Changes::new(shard.rows(), &party, now);
+            let mut stored = changes.load(&incoming.item)?;
+            stored.replica =
+                merge_rules::reconciled(&stored.replica, &incoming, (party.end, now), 0).replica;
+            let content = stored.replica.content();
+            changes.store(stored, false)?;
+            (changes.writes, content)
+        },
+        Job::Receive(..) | Job::Review(_) | Job::Show(_) | Job::IsLeaving(_) => (Vec::new(), None),
+    };
+    writer.commit(writes).await?;
+    Ok((Verdict::Settled, content))
+}

@@ -1,0 +1,287 @@
+//! Every bound answers at once, and the neighbours go on.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use umbel_core::{device::DisconnectReason, shadow::Verb};
+
+use super::{Told, World, client, device, eventually, quick, request, version, will};
+use crate::{Config, Refused};
+
+const UPDATE: &str = r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#;
+
+#[tokio::test]
+async fn one_request_too_many_of_a_device_is_refused_with_429() {
+    let config = Config {
+        device_in_flight_max: 10,
+        ..quick()
+    };
+    let world = World::new(config).await;
+    world.ledger.hold();
+    let router = world.router.clone();
+    let ten = tokio::spawn(async move {
+        let id = device("d");
+        join_all((0..10).map(|_| router.shadow(&id, request(Verb::Update, UPDATE)))).await
+    });
+    eventually("the first is proposed", || world.ledger.held() == 1).await;
+    assert_eq!(
+        world.update("d", UPDATE).await,
+        Err(Refused::TooManyInFlight)
+    );
+    let told = world.outbox.take();
+    let Some(Told::Published(topic, body)) = told.first() else {
+        panic!("{told:?}")
+    };
+    assert_eq!(topic, "$aws/things/d/shadow/update/rejected");
+    assert_eq!(
+        (&body["code"], &body["clientToken"]),
+        (&json!(429), &json!("t"))
+    );
+    // A session is not a request: it waits in line instead.
+    let router = world.router.clone();
+    let hello = world.hello(None);
+    let connect = tokio::spawn(async move { router.connect(&client("d"), hello).await });
+    world.ledger.release();
+    let versions: Vec<_> = ten
+        .await
+        .expect("no panic")
+        .into_iter()
+        .map(|reply| version(&reply.expect("served")))
+        .collect();
+    assert_eq!(versions, (1..=10).collect::<Vec<_>>());
+    connect.await.expect("no panic").expect("admitted");
+    world
+        .update("d", UPDATE)
+        .await
+        .expect("the permits are back");
+}
+
+#[tokio::test]
+async fn devices_of_a_shard_wait_for_the_ledger_together_and_not_one_after_the_other() {
+    let world = World::new(quick()).await;
+    world.ledger.hold();
+    let router = world.router.clone();
+    let all = tokio::spawn(async move {
+        let ids: Vec<_> = (0..50)
+            .map(|number| device(&format!("d{number}")))
+            .collect();
+        join_all(
+            ids.iter()
+                .map(|id| router.shadow(id, request(Verb::Update, UPDATE))),
+        )
+        .await
+    });
+    eventually("all are proposed", || world.ledger.held() == 50).await;
+    world.ledger.release();
+    assert!(all.await.expect("no panic").iter().all(Result::is_ok));
+}
+
+#[tokio::test]
+async fn a_full_shard_or_node_refuses_at_once_and_serves_again_when_it_has_room() {
+    let shard = Config {
+        shard_in_flight_max: 3,
+        ..quick()
+    };
+    let node = Config {
+        node_in_flight_max: 3,
+        ..quick()
+    };
+    for config in [shard, node] {
+        let ledger = umbel_storage::memory::MemoryLedger::new(1);
+        let world = World::over(ledger, config, std::sync::Arc::default()).await;
+        world.ledger.hold();
+        let router = world.router.clone();
+        let three = tokio::spawn(async move {
+            let ids: Vec<_> = (0..3).map(|number| device(&format!("d{number}"))).collect();
+            join_all(
+                ids.iter()
+                    .map(|id| router.shadow(id, request(Verb::Update, UPDATE))),
+            )
+            .await
+        });
+        eventually("three are proposed", || world.ledger.held() == 3).await;
+        assert_eq!(
+            world.update("other", UPDATE).await,
+            Err(Refused::Overloaded)
+        );
+        world.ledger.release();
+        assert!(three.await.expect("no panic").iter().all(Result::is_ok));
+        world.update("other", UPDATE).await.expect("there is room");
+    }
+}
+
+#[tokio::test]
+async fn over_the_bound_on_awake_actors_idle_ones_sleep_first_and_busy_ones_stay() {
+    let world = World::new(Config {
+        awake_max: 2,
+        ..quick()
+    })
+    .await;
+    for number in 0..10 {
+        world
+            .update(&format!("d{number}"), UPDATE)
+            .await
+            .expect("an idle one makes room");
+        assert!(world.awake() <= 2);
+    }
+    world.ledger.hold();
+    let router = world.router.clone();
+    let two = tokio::spawn(async move {
+        let ids = [device("busy-1"), device("busy-2")];
+        join_all(
+            ids.iter()
+                .map(|id| router.shadow(id, request(Verb::Update, UPDATE))),
+        )
+        .await
+    });
+    eventually("both work", || world.ledger.held() == 2).await;
+    assert_eq!(
+        world.update("third", UPDATE).await,
+        Err(Refused::Overloaded)
+    );
+    world.ledger.release();
+    assert!(two.await.expect("no panic").iter().all(Result::is_ok));
+    world
+        .update("third", UPDATE)
+        .await
+        .expect("there is room again");
+}
+
+#[tokio::test]
+async fn a_node_that_stops_refuses_and_finishes_what_is_in_flight() {
+    let World {
+        router,
+        running,
+        ledger,
+        outbox,
+        ..
+    } = World::new(quick()).await;
+    ledger.hold();
+    let working = router.clone();
+    let update = tokio::spawn(async move {
+        working
+            .shadow(&device("d"), request(Verb::Update, UPDATE))
+            .await
+    });
+    eventually("it is proposed", || ledger.held() == 1).await;
+    let stop = tokio::spawn(running.shutdown(Duration::from_secs(10)));
+    eventually("new work is refused", || {
+        router.local().client(&client("d")) == Err(Refused::Stopping)
+    })
+    .await;
+    ledger.release();
+    assert_eq!(
+        version(&update.await.expect("no panic").expect("served")),
+        1
+    );
+    stop.await.expect("no panic");
+    let accepted = |told: &Told| matches!(told, Told::Published(topic, Value::Object(_)) if topic.ends_with("/accepted"));
+    assert_eq!(
+        outbox.take().iter().filter(|told| accepted(told)).count(),
+        1
+    );
+}
+
+#[tokio::test]
+async fn a_connect_that_its_gateway_has_given_up_is_not_worked_on() {
+    let world = World::new(Config {
+        connect_within: Duration::from_millis(50),
+        ..quick()
+    })
+    .await;
+    let call = |number| crate::rpc::Call {
+        id: crate::rpc::RequestId {
+            number,
+            ..Default::default()
+        },
+        again: false,
+    };
+    world.ledger.hold();
+    let local = world.router.local();
+    let (one, other) = (local.clone(), local.clone());
+    let (first, late) = (world.hello(None), world.hello(None));
+    let first = tokio::spawn(async move { one.open(&client("d"), first, None).await });
+    eventually("the first is being committed", || world.ledger.held() == 1).await;
+    let late = tokio::spawn(async move { other.open(&client("d"), late, Some(call(1))).await });
+    tokio::time::sleep(Duration::from_millis(60)).await;
+    world.ledger.release();
+    let first = first.await.expect("no panic").expect("admitted");
+    assert_eq!(
+        late.await.expect("no panic").err(),
+        Some(Refused::Overloaded)
+    );
+    assert_eq!(world.router.current_epoch(&client("d")), Some(first.epoch));
+}
+
+#[tokio::test]
+async fn a_fleet_that_comes_back_at_once_waits_for_its_turn_and_what_is_refused_is_not_recorded() {
+    let connect_within = Duration::from_millis(150);
+    let world = World::new(Config {
+        connect_within,
+        ..quick()
+    })
+    .await;
+    let call = |number| crate::rpc::Call {
+        id: crate::rpc::RequestId {
+            number,
+            ..Default::default()
+        },
+        again: false,
+    };
+    world.ledger.hold();
+    let connects: Vec<_> = (0..1_000)
+        .map(|number| {
+            let (local, hello) = (world.router.local().clone(), world.hello(None));
+            let open = async move {
+                let id = client(&number.to_string());
+                (local.open(&id, hello, Some(call(number))).await, id)
+            };
+            tokio::spawn(open)
+        })
+        .collect();
+    eventually("what has no turn is refused", || {
+        connects.iter().filter(|one| one.is_finished()).count() > 500
+    })
+    .await;
+    let recorded = world.ledger.held();
+    assert!(recorded <= 256, "{recorded} at once");
+    world.ledger.release();
+    for connect in connects {
+        let (opened, id) = connect.await.expect("no panic");
+        let is_known = world.router.local().client(&id).expect("read").is_some();
+        assert_eq!(opened.is_ok(), is_known, "{id}: {opened:?}");
+    }
+}
+
+#[tokio::test]
+async fn g10_a_subscriber_that_cannot_be_served_holds_up_no_device() {
+    let world = World::new(quick()).await;
+    world.outbox.stop_delivering();
+    let visit = async {
+        let opened = world.connect("d", Some(will("w", 0))).await;
+        world.update("d", UPDATE).await.expect("served");
+        let why = DisconnectReason::ConnectionLost;
+        let left = world.disconnect("d", opened.epoch, why).await;
+        left.expect("recorded");
+    };
+    let visited = tokio::time::timeout(super::PATIENCE, visit).await;
+    visited.expect("nothing waits for the subscriber");
+    let told = world.outbox.topics();
+    let place = |topic: &str| told.iter().position(|told| told == topic).expect("told");
+    let order = [
+        "$aws/events/presence/connected/d",
+        "$aws/things/d/shadow/update/delta",
+        "$aws/things/d/shadow/update/accepted",
+        "$aws/events/presence/disconnected/d",
+    ]
+    .map(place);
+    assert!(order.is_sorted(), "{told:?}");
+    // Nobody has the will yet, so the next life of the node publishes it again.
+    assert!(told.contains(&"w".to_owned()), "{told:?}");
+    let world = world.crashed(quick()).await;
+    eventually("the will is out", || {
+        world.outbox.topics().contains(&"w".to_owned())
+    })
+    .await;
+}
