@@ -1,6 +1,6 @@
 //! Values that the fleet tells: what is known of devices, and why something was not done.
 //!
-//! They also travel between nodes ([`crate::remote`]), so a variant or field is only ever added at the end.
+//! They also travel between nodes ([`crate::rpc`]), so a variant or field is only ever added at the end.
 
 use std::sync::Arc;
 
@@ -19,7 +19,10 @@ use umbel_core::{
 use umbel_storage::ledger::Refusal;
 
 /// A refusal. Unless the variant says otherwise nothing was changed and nothing was told to anybody.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "snake_case")]
 pub enum Refused {
     /// The shard, the node, or the bound on awake actors is full: try again later.
     #[error("the node is busy")]
@@ -102,22 +105,8 @@ impl Refused {
     }
 
     /// The reason as a metric label.
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Overloaded => "overloaded",
-            Self::TooManyInFlight => "too_many_in_flight",
-            Self::NotOwner => "not_owner",
-            Self::StorageFull => "storage_full",
-            Self::Quarantined => "quarantined",
-            Self::Restarting => "restarting",
-            Self::Stopping => "stopping",
-            Self::NotListed => "not_listed",
-            Self::Unreadable => "unreadable",
-            Self::Unknown => "unknown",
-            Self::TooLarge => "too_large",
-            Self::Unavailable => "unavailable",
-            Self::Superseded => "superseded",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -13,19 +13,23 @@ use axum::{
 };
 use tokio::sync::watch;
 use umbel_core::quota::Quota;
+use umbel_services::{
+    Services,
+    access::{ByteRate, Permit, Pool, Principal, Rates, Requester, Shares},
+    users::Gatekeeper,
+};
 
+use self::routes::Route;
 use crate::{
     audit::Audit,
-    auth::{Gatekeeper, Guard, Principal, Rates, name_requester},
+    auth::{Guard, name_requester},
     limits::Limits,
-    port::Backend,
     problem::Problem,
-    server::{
-        Role, layers,
-        policy::PolicyTable,
-        quota::{ByteRate, Permit, Pool, Requester, Shares},
-    },
+    server::{Role, layers, policy::PolicyTable},
 };
+
+pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
+pub(crate) use self::{faces::errors::Dialect, input::Segments};
 
 mod alerts;
 mod audit;
@@ -58,23 +62,13 @@ mod sites;
 mod streams;
 mod users;
 
-pub(crate) use body::members;
-pub(crate) use faces::errors::Dialect;
-pub(crate) use input::Segments;
-pub(crate) use provisioning::assign::{assign, check_assignment};
-pub use provisioning::claim::{Declined, claim};
-use routes::Route;
-
-pub use health::disk_full::waiting_router;
-pub use health::monitoring::monitoring_router;
-
 /// The path of devices. Some routes stand where a device may be that is called so.
 const DEVICES: &str = "/api/v1/devices/";
 
 /// What handlers need.
 #[derive(Clone)]
 struct Context {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     gatekeeper: Arc<dyn Gatekeeper>,
     limits: Arc<Limits>,
     /// Whether this is the listener with TLS.
@@ -98,20 +92,20 @@ struct Context {
 impl Context {
     /// A slot for an event stream or an export.
     fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
-        self.streams.take(&Requester::of(principal), 1)
+        Ok(self.streams.take(&Requester::of(principal), 1)?)
     }
 }
 
 /// Our API as a router, behind a guard. Event streams end once `stop` holds true.
 pub fn router(
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     guard: Guard,
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let audit = Audit::start(Arc::clone(&backend), limits, stop.clone());
+    let audit = Audit::start(Arc::clone(&services), limits, stop.clone());
     let context = Context {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
         refusals: Arc::new(Rates::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
@@ -139,7 +133,7 @@ pub fn router(
             .recognising(
                 routes::router(provisioning::est::routes(), &mut policies),
                 Arc::clone(&audit),
-                Arc::clone(&backend),
+                Arc::clone(&services),
             )
             .route_layer(middleware::map_response(provisioning::est::in_plain_text))
             .merge(sites::exchange()),
@@ -149,7 +143,7 @@ pub fn router(
     };
     let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
-        .before(router, audit, backend)
+        .before(router, audit, services)
         .route("/api/openapi.json", get(openapi::get))
         .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)

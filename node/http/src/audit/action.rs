@@ -6,12 +6,10 @@ use axum::{
     response::Response,
 };
 use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
+use umbel_services::certificates::Door;
 
 use super::{About, Change};
-use crate::{
-    enrolment::Door,
-    server::policy::{AuditRule, RoutePolicy},
-};
+use crate::server::policy::{AuditRule, RoutePolicy};
 
 /// Something that somebody wants done.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use axum::response::Response;
 use serde_json::json;
+use umbel_services::{
+    certificates::{Door, REQUESTS},
+    provisioning::enrolment::Declined,
+};
 
 use super::Change;
-use crate::{
-    api::members,
-    enrolment::{Declined, Door, REQUESTS},
-    problem::Problem,
-};
+use crate::{json::members, problem::Problem};
 
 /// Says in an answer which door gave it and, if it is a refusal, why.
 pub(super) fn tell(answer: &mut Response, door: Door) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 use tokio::sync::watch;
+use umbel_services::{Services, access::Rates, users::Gatekeeper};
 
 use super::{
     call::{self, Door},
@@ -16,13 +17,11 @@ use super::{
 };
 use crate::{
     audit::{self, Audit},
-    auth::{Gatekeeper, Rates},
     limits::Limits,
-    port::Backend,
     server::policy::PolicyTable,
 };
 
-/// What the control plane needs beside the backend.
+/// What the control plane needs beside the services.
 pub struct Control {
     /// Who knows the tokens that sign.
     pub gatekeeper: Arc<dyn Gatekeeper>,
@@ -35,15 +34,15 @@ pub struct Control {
 impl Control {
     pub(super) fn router(
         self,
-        backend: Arc<dyn Backend>,
+        services: Arc<Services>,
         limits: &Limits,
         policies: &mut PolicyTable,
     ) -> Router {
-        let audit = Audit::start(Arc::clone(&backend), limits, self.stop);
+        let audit = Audit::start(Arc::clone(&services), limits, self.stop);
         let door = Arc::new(Door {
             gatekeeper: self.gatekeeper,
             rates: Rates::new(self.requests_per_minute),
-            backend,
+            services,
         });
         routes::router(table(), policies)
             .route_layer(middleware::from_fn(call::authorize))

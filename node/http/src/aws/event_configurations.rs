@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::catalog::{EVENTS_SETTING, EventType, Rejected, Verb};
+use umbel_services::catalog::Refused;
 
 use super::{
     AwsError,
@@ -18,7 +19,6 @@ use super::{
     routes::{Route, routes},
     wire::{answer, shape},
 };
-use crate::catalog::Refused;
 
 /// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
 const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];

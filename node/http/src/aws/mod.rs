@@ -12,18 +12,18 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{any, get, post},
 };
-use rustls::pki_types::CertificateDer;
-use umbel_actors::Refused;
+use umbel_services::{Services, identity::AccessControl};
 
-use self::rollouts::jobs_data;
+use self::{error::Exception, rollouts::jobs_data};
 use crate::{
     limits::Limits,
-    port::{Backend, BoxFuture},
     server::{Peer, Role, layers, policy::PolicyTable},
 };
 
+pub use self::control::Control;
+pub(crate) use self::error::AwsError;
+
 mod call;
-mod caller;
 mod catalog;
 mod certificates;
 mod connections;
@@ -39,7 +39,6 @@ mod pagination;
 mod policies;
 mod provisioning;
 mod publish;
-pub(crate) mod registry_events;
 mod retained;
 mod rollouts;
 mod routes;
@@ -50,47 +49,26 @@ mod thing_types;
 mod things;
 mod wire;
 
-pub use caller::Caller;
-pub use control::Control;
-pub(crate) use error::AwsError;
-
-use error::Exception;
-
-/// Tells who a client certificate speaks for.
-pub trait Identify: Send + Sync + 'static {
-    /// The caller, `None` if its certificate is no longer good or its device is not admitted; asked for every request. The
-    /// chain, leaf first, was verified when its TLS session began.
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>>;
-}
-
 /// What handlers need.
 #[derive(Clone)]
 struct Plane {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
 }
 
 /// The data plane as a router, for whoever shows a certificate that `identify` knows; and the control plane, if there is to be
 /// one.
-pub fn aws_router(
-    backend: Arc<dyn Backend>,
-    identify: Arc<dyn Identify>,
-    control: Option<Control>,
-    limits: &Limits,
-) -> Router {
+pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Limits) -> Router {
     let plane = Plane {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
     };
-    let authenticate = middleware::from_fn_with_state(identify, authenticate);
+    let authenticate = middleware::from_fn_with_state(Arc::clone(&services.identity), authenticate);
     let jobs = any(jobs_data::by_certificate)
         .layer(authenticate.clone())
         .with_state(plane.clone());
     let mut policies = PolicyTable::default();
     let jobs_and_control = match control {
         Some(control) => control
-            .router(backend, limits, &mut policies)
+            .router(services, limits, &mut policies)
             .route_layer(middleware::from_fn_with_state(jobs, jobs_data::divert)),
         None => Router::new()
             .route(jobs_data::ALL, jobs.clone())
@@ -136,7 +114,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
 
 /// Puts the [`Caller`] where handlers find it.
 async fn authenticate(
-    State(identify): State<Arc<dyn Identify>>,
+    State(identify): State<Arc<AccessControl>>,
     peer: Option<Extension<Peer>>,
     mut request: Request,
     next: Next,

@@ -11,22 +11,28 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{DeviceView, EditError, Filter};
 use umbel_core::{device::Attributes, ids::DeviceId, json::Members, query::Query};
+use umbel_services::{
+    access::Scope,
+    devices::{
+        arn::{arn, thing_id},
+        as_patch,
+    },
+    json::both,
+};
 
 use super::{
     call::Call,
     certificates::principals,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
-    names::{arn, thing_id},
     pagination::{after, limit},
     routes::{Route, routes},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 use crate::{
-    api::{devices::model::Registration, members},
     audit::{About, Change},
-    auth::Scope,
     cursor,
+    json::members,
 };
 
 /// How often a change begins anew after somebody else was faster.
@@ -108,7 +114,7 @@ impl Said {
 /// `CreateThing`. The same again is no error, so that a client may repeat what it has no answer to.
 async fn create(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
@@ -118,7 +124,7 @@ async fn create(
     let nothing = Attributes::default();
     let patch = said.patch(&nothing);
     let wanted = patched(&nothing, &patch)?;
-    let known = call.backend.device(&thing).await?;
+    let known = call.services.devices.get(&thing).await?;
     if known.as_ref().is_some_and(|device| !scope.has(device)) {
         return Err(unknown(&thing));
     }
@@ -136,7 +142,7 @@ async fn create(
     if known.is_none() {
         admitted(&call, &nothing, &wanted)?;
     }
-    let (device, change) = match call.backend.create_device(&thing, patch).await {
+    let (device, change) = match call.services.devices.create(&thing, patch).await {
         Ok(device) => (device, Change::created(&described(&wanted))),
         Err(EditError::Exists) => {
             let device = found(&call, &scope, &thing).await?;
@@ -159,7 +165,11 @@ async fn create(
 }
 
 /// `DescribeThing`.
-async fn describe(call: Call, scope: Scope, Segment(thing): Segment) -> Result<Response, AwsError> {
+async fn describe(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(thing): Segment,
+) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let device = found(&call, &scope, &thing).await?;
     let more = json!({ "defaultClientId": thing.as_str(), "thingId": thing_id(&device) });
@@ -169,7 +179,7 @@ async fn describe(call: Call, scope: Scope, Segment(thing): Segment) -> Result<R
 /// `UpdateThing`.
 async fn update(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
@@ -204,7 +214,7 @@ pub(super) async fn edit(
         admitted(call, now, &next)?;
         call.grantor().record(thing, Some(&device), &next).await?;
         // What was judged is what is changed.
-        let changed = call.backend.patch_device(thing, patch, Some(revision));
+        let changed = call.services.devices.patch(thing, patch, Some(revision));
         match changed.await {
             Ok(_) => {
                 let change = Change::replaced(Some(&described(now)), &described(&next));
@@ -220,21 +230,21 @@ pub(super) async fn edit(
 
 /// Refuses what the catalog has closed to things.
 fn admitted(call: &Call, now: &Attributes, next: &Attributes) -> Result<(), AwsError> {
-    let admitted = call.backend.catalog().admits(now, next);
+    let admitted = call.services.catalog.admits(now, next);
     admitted.map_err(|fault| AwsError::invalid(fault.detail))
 }
 
 /// `DeleteThing`. One that is not there is gone already.
 async fn delete(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
     let gone = |change| Ok((Extension(change), answer(json!({}))).into_response());
-    let device = call.backend.device(&thing).await?;
+    let device = call.services.devices.get(&thing).await?;
     let Some(device) = device.filter(|device| scope.has(device)) else {
         return gone(Change::Nothing);
     };
@@ -245,7 +255,7 @@ async fn delete(
             format!("Cannot delete {thing}: a certificate is attached to it. Detach it first");
         return Err(AwsError::invalid(why));
     }
-    match call.backend.delete_device(&thing, revision).await {
+    match call.services.devices.delete(&thing, revision).await {
         Ok(()) => gone(Change::deleted(&described(&device.record.attributes))),
         Err(EditError::NotFound) => gone(Change::Nothing),
         Err(error) => Err(refused(error, &thing)),
@@ -253,7 +263,11 @@ async fn delete(
 }
 
 /// `ListThings`. A page may hold fewer than it could and still have a next one.
-async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
+async fn list(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
     let limit = limit(&parameters, "maxResults")?;
     let wanted = Wanted::read(&parameters)?;
     let after = after(&parameters)?;
@@ -262,7 +276,7 @@ async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Respon
         query: wanted.as_ref().and_then(Wanted::query),
         ..Filter::default()
     });
-    let page = call.backend.devices(filter, after, limit).await?;
+    let page = call.services.devices.list(filter, after, limit).await?;
     let things = page.devices.iter().filter(|device| {
         scope.has(device) && wanted.as_ref().is_none_or(|wanted| wanted.is(device))
     });
@@ -325,7 +339,7 @@ fn shown(device: &DeviceView, region: &str) -> Value {
 
 /// What people say of a device, for the audit log.
 fn described(said: &Attributes) -> Members {
-    members(&Registration::from(said))
+    members(&as_patch(said))
 }
 
 fn patched(now: &Attributes, patch: &Bytes) -> Result<Attributes, AwsError> {
@@ -339,7 +353,7 @@ pub(super) async fn found(
     scope: &Scope,
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
-    let device = call.backend.device(thing).await?;
+    let device = call.services.devices.get(thing).await?;
     let device = device.filter(|device| scope.has(device));
     device.ok_or_else(|| unknown(thing))
 }

@@ -10,8 +10,7 @@ use axum::{
     http::Method,
 };
 use umbel_core::access::{Area, Verb};
-
-use crate::enrolment::Door;
+use umbel_services::certificates::Door;
 
 /// The names that route declarations use.
 pub(crate) mod prelude {
@@ -21,7 +20,7 @@ pub(crate) mod prelude {
     };
 
     pub(crate) use super::{AuditRule, Permission::*, RoutePolicy};
-    pub(crate) use crate::enrolment::Door;
+    pub(crate) use umbel_services::certificates::Door;
 }
 
 /// What a route requires of its caller.

@@ -23,6 +23,10 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
+use umbel_services::{
+    access::{Scope, visibility},
+    catalog::Refused,
+};
 
 use self::{
     input::{Definition, conditions},
@@ -36,11 +40,8 @@ use super::{
     routes::{Route, routes},
 };
 use crate::{
-    auth::Scope,
-    catalog::Refused,
     etag::{self, Preconditions},
     problem::{Kind as Trouble, Problem},
-    visibility,
 };
 
 /// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
@@ -118,8 +119,8 @@ async fn list(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
-    let backend = context.backend.as_ref();
-    let hidden = visibility::hidden(backend, &scope, kind).await?;
+    let services = &context.services;
+    let hidden = visibility::hidden(services, &scope, kind).await?;
     let (found, is_more) = read(&context, |catalog| {
         let mut found: Vec<(Name, Arc<Resource>)> = Vec::new();
         let mut bytes = 0;
@@ -139,7 +140,7 @@ async fn list(
     let last = last.map(|(name, _)| name.as_str());
     let mut items = Vec::with_capacity(found.len());
     for (name, resource) in &found {
-        let resource = visibility::redacted(backend, &scope, kind, Arc::clone(resource)).await;
+        let resource = visibility::redacted(services, &scope, kind, Arc::clone(resource)).await;
         items.push(AnyResource::new(kind, name, &resource));
     }
     counts::add(&context, &scope, kind, &mut items).await;
@@ -351,7 +352,7 @@ async fn revisions(
     let current = current.ok_or_else(|| unknown(kind, &name))?;
     let current = visible(&context, &scope, (kind, &name), current).await?;
     let current = current.ok_or_else(|| unknown(kind, &name))?;
-    let older = context.backend.catalog().older(kind, &name);
+    let older = context.services.catalog.older(kind, &name);
     let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
     // A change may have come between the two.
     let older = older.into_iter().flatten();
@@ -371,12 +372,12 @@ async fn visible(
     (kind, name): (Kind, &Name),
     resource: Arc<Resource>,
 ) -> Result<Option<Arc<Resource>>, Problem> {
-    let backend = context.backend.as_ref();
-    if !visibility::is_visible(backend, scope, (kind, name), &resource).await? {
+    let services = &context.services;
+    if !visibility::is_visible(services, scope, (kind, name), &resource).await? {
         return Ok(None);
     }
     Ok(Some(
-        visibility::redacted(backend, scope, kind, resource).await,
+        visibility::redacted(services, scope, kind, resource).await,
     ))
 }
 
@@ -392,7 +393,7 @@ fn made(
     if let Some(current) = current.filter(|current| is_it(current)) {
         return Ok(current);
     }
-    let older = context.backend.catalog().older(kind, name);
+    let older = context.services.catalog.older(kind, name);
     let older = older.ok().flatten().unwrap_or_default();
     let found = older.into_iter().find(is_it).map(Arc::new);
     found.ok_or_else(|| {
@@ -402,11 +403,7 @@ fn made(
 }
 
 pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
-    let (mut read, mut found) = (Some(read), None);
-    context.backend.catalog().read(&mut |catalog| {
-        found = read.take().map(|read| read(catalog));
-    });
-    found.expect("a catalog is shown whenever it is asked for")
+    context.services.catalog.read(read)
 }
 
 fn unknown(kind: Kind, name: &Name) -> Problem {
@@ -449,4 +446,30 @@ pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
         Refused::Internal(_) => return Problem::new(Trouble::Internal),
     };
     Problem::new(trouble).with_detail(detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catalog_errors_map_to_problem_types() {
+        for (refused, status, slug) in [
+            (Refused::NoQuorum, 503, "no-quorum"),
+            (Refused::StorageFull, 503, "storage-full"),
+            (Refused::Unknown, 504, "outcome-unknown"),
+            (Refused::Internal("x".to_owned()), 500, "internal"),
+            (
+                Rejected::TooOld {
+                    oldest: "0.1.0".to_owned(),
+                }
+                .into(),
+                409,
+                "conflict",
+            ),
+        ] {
+            let kind = problem(refused, &Conditions::default()).kind;
+            assert_eq!((kind.status().as_u16(), kind.slug()), (status, slug));
+        }
+    }
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{certificate, ids::ClientId};
+use umbel_services::{certificates::Changed, time::Moment};
 use utoipa::ToSchema;
-
-use crate::{certificates::Changed, time::Moment};
 
 /// A page of certificates.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Certificates {
+pub(super) struct Certificates {
     /// The certificates.
     pub items: Vec<Certificate>,
     /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
@@ -119,7 +118,7 @@ pub(crate) struct DeviceRevocation {
 
 /// The result of a certificate change.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct CertificatesChanged {
+pub(super) struct CertificatesChanged {
     /// The certificates after the change.
     pub certificates: Vec<Certificate>,
     /// The clients that used the certificates and were disconnected.

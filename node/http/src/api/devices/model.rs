@@ -10,9 +10,10 @@ use umbel_core::{
     configuration::Version,
     device::{
         self, ATTRIBUTE_BYTES_MAX, Attributes, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX, Location,
-        NAME_BYTES_MAX, Presence, TAG_BYTES_MAX,
+        NAME_BYTES_MAX, TAG_BYTES_MAX,
     },
 };
+use umbel_services::{clients::Session, devices::State, time::Moment};
 use utoipa::{
     ToSchema,
     openapi::{
@@ -22,49 +23,7 @@ use utoipa::{
 };
 
 use super::inventory::{DeviceLocation, Inventory};
-use crate::{
-    api::{clients::model::Session, streams::model::LatestValue},
-    time::Moment,
-};
-
-/// The presence state of a device, according to its shard owner.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
-)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// The device is registered but has never connected.
-    Never,
-    /// The device is connected, or sends heartbeats.
-    Online,
-    /// The device's gateway failed, and the grace period has not ended.
-    Stale,
-    /// The device is disconnected.
-    Offline,
-}
-
-impl From<Presence> for State {
-    fn from(presence: Presence) -> Self {
-        match presence {
-            Presence::Never => Self::Never,
-            Presence::Online => Self::Online,
-            Presence::Stale => Self::Stale,
-            Presence::Offline => Self::Offline,
-        }
-    }
-}
-
-/// The presence of this name.
-pub(crate) fn presence(name: &str) -> Option<Presence> {
-    [
-        Presence::Never,
-        Presence::Online,
-        Presence::Stale,
-        Presence::Offline,
-    ]
-    .into_iter()
-    .find(|presence| presence.as_str() == name)
-}
+use crate::api::streams::model::LatestValue;
 
 /// A device and its presence.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]

@@ -10,6 +10,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use umbel_services::{Services, access::Scope, health::Check};
 
 use self::model::{CheckResult, Readiness};
 use super::{
@@ -18,11 +19,7 @@ use super::{
     openapi::problems::Always,
     routes::{Route, routes},
 };
-use crate::{
-    auth::Scope,
-    port::{Backend, Check},
-    problem::Problem,
-};
+use crate::problem::Problem;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![livez, readyz, metrics]
@@ -81,17 +78,17 @@ pub(super) async fn readyz(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let stopping = *context.stop.borrow();
-    readiness(context.backend.as_ref(), stopping, &parameters)
+    readiness(&context.services, stopping, &parameters)
 }
 
 pub(super) fn readiness(
-    backend: &dyn Backend,
+    services: &Services,
     stopping: bool,
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["verbose"], &[])?;
     let verbose = parameters.one("verbose") == Some("") || parameters.flag("verbose")?;
-    let mut checks = backend.checks();
+    let mut checks = (services.health.checks)();
     if stopping {
         checks.push(Check {
             name: "running",
@@ -101,7 +98,7 @@ pub(super) fn readiness(
     }
     let mut warnings = Vec::new();
     if verbose {
-        warnings = backend.warnings();
+        warnings = (services.health.warnings)();
     } else {
         checks.retain(|check| !check.ok);
     }
@@ -145,7 +142,7 @@ pub(super) async fn metrics(
     scope: Scope,
 ) -> Result<Response, Problem> {
     scope.require_whole("metrics")?;
-    Ok(page(context.backend.metrics()))
+    Ok(page((context.services.health.metrics)()))
 }
 
 /// Metrics as Prometheus reads them.

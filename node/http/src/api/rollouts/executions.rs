@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::Reach,
     catalog::Name,
@@ -22,6 +22,7 @@ use umbel_core::{
     json::Json as Value,
     time::{Timestamp, parse_span},
 };
+use umbel_services::access::Principal;
 
 use super::model::{Execution, Executions, NewCommand};
 use crate::{
@@ -34,7 +35,6 @@ use crate::{
         openapi::problems::{OnChange, OnOne},
     },
     audit::Change,
-    auth::Principal,
     problem::{Kind, Problem},
 };
 
@@ -97,7 +97,9 @@ pub(super) async fn send(
     let name = named("#/name", &said.name)?;
     let id = named(
         "#/id",
-        &said.id.map_or_else(|| new_id(context.backend.now()), Ok)?,
+        &said
+            .id
+            .map_or_else(|| new_id(context.services.clock.wall()), Ok)?,
     )?;
     if read(&context, |catalog| catalog.is_deprecated(&name)) {
         return Err(
@@ -254,7 +256,8 @@ async fn ask(
     request: Request,
 ) -> Result<Json<Execution>, Problem> {
     let mut reply = context
-        .backend
+        .services
+        .fleet
         .executions()?
         .request(&device.into(), request)
         .await??;
@@ -295,7 +298,7 @@ pub(crate) async fn page(
         after: parameters.after(|key| Some(key.to_owned()))?,
         limit: parameters.limit()?,
     };
-    let page = context.backend.executions()?.list(listing).await?;
+    let page = context.services.fleet.executions()?.list(listing).await?;
     let items = page.executions.into_iter().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
 }

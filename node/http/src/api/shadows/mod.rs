@@ -2,6 +2,7 @@
 //! requests are built from resources and its answers taken apart.
 
 pub(crate) mod model;
+mod update;
 
 use axum::{
     Extension, Json,
@@ -17,8 +18,12 @@ use umbel_core::{
     json::{Json as Value, Members},
     shadow::{Origin, Reply, Request, ShadowError, Verb},
 };
+use umbel_services::devices::CLASSIC;
 
-use self::model::{CLASSIC, Shadow, ShadowSections, ShadowWritten, Shadows};
+use self::{
+    model::{Shadow, ShadowSections, ShadowWritten, Shadows},
+    update::{misplaced, replacement},
+};
 use super::{
     Context, body,
     input::{Consistency, DevicePath, Only, Paging, Parameters, Segments, ShadowPath, Unless},
@@ -98,8 +103,9 @@ pub(super) async fn list(
     let after = after.filter(|name| *name != classic.name);
     let room = limit - usize::from(shows_classic);
     let page = context
-        .backend
-        .list_named(&classic.id, after, room.max(1))
+        .services
+        .devices
+        .named_shadows(&classic.id, after, room.max(1))
         .await?;
     let (mut items, next) = if room == 0 {
         let is_more = !page.names.is_empty();
@@ -328,7 +334,11 @@ pub(super) async fn delete_all(context: &Context, id: &DeviceId) -> Result<usize
                 Err(problem) => return Err(problem),
             }
         }
-        let page = context.backend.list_named(id, after, PAGE_MAX).await?;
+        let page = context
+            .services
+            .devices
+            .named_shadows(id, after, PAGE_MAX)
+            .await?;
         if page.names.is_empty() {
             return Ok(deleted);
         }
@@ -368,32 +378,17 @@ fn sections(current: Accepted) -> Result<Members, Problem> {
     Ok(sections)
 }
 
-/// The sections of an update that turns `current` into `wanted`.
-fn replacement(current: Option<&Members>, wanted: &Members) -> Members {
-    let mut state = wanted.clone();
-    let nothing = Members::default();
-    for name in ["desired", "reported"] {
-        let old = current.and_then(|current| current.get(name)?.members());
-        let old = old.unwrap_or(&nothing);
-        let section = match state.remove(name) {
-            None | Some(Value::Null) if old.is_empty() => continue,
-            None | Some(Value::Null) => Value::Null,
-            Some(Value::Object(new)) => Value::Object(Members::replacing(old, &new)),
-            // Not a section: the shadow service says so in its own words.
-            Some(other) => other,
-        };
-        state.insert(name, section);
-    }
-    state
-}
-
 async fn read(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
     found(ask(context, path, Verb::Get, Bytes::new()).await)
 }
 
 async fn read_any_copy(context: &Context, path: &ShadowPath) -> Result<Option<Accepted>, Problem> {
     let request = request(path, Verb::Get, Bytes::new());
-    let reply = context.backend.shadow_stale(&path.id, request).await?;
+    let reply = context
+        .services
+        .fleet
+        .shadow_stale(&path.id, request)
+        .await?;
     found(told(reply, path))
 }
 
@@ -423,38 +418,6 @@ async fn write(
     })
 }
 
-/// Where the first member stands that no shadow can hold: beside the sections, not an object in place of one, or a null
-/// inside an array.
-fn misplaced(state: &Members) -> Option<String> {
-    fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
-        let below = |part: &str, value, is_inside| {
-            let pointer = format!("{pointer}/{}", body::escaped(part));
-            null_in_array(value, &pointer, is_inside)
-        };
-        match value {
-            Value::Null if is_inside => Some(pointer.to_owned()),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => None,
-            Value::Array(items) => (0..)
-                .zip(items)
-                .find_map(|(at, item): (usize, _)| below(&at.to_string(), item, true)),
-            Value::Object(members) => members
-                .iter()
-                .find_map(|(name, value)| below(name, value, is_inside)),
-        }
-    }
-
-    state.iter().find_map(|(name, section)| {
-        let pointer = format!("#/{}", body::escaped(name));
-        let is_section = matches!(name.as_ref(), "desired" | "reported")
-            && matches!(section, Value::Object(_) | Value::Null);
-        if is_section {
-            null_in_array(section, &pointer, false)
-        } else {
-            Some(pointer)
-        }
-    })
-}
-
 async fn ask<T: DeserializeOwned>(
     context: &Context,
     path: &ShadowPath,
@@ -462,7 +425,10 @@ async fn ask<T: DeserializeOwned>(
     payload: Bytes,
 ) -> Result<T, Problem> {
     let request = request(path, verb, payload);
-    told(context.backend.shadow(&path.id, request).await?, path)
+    told(
+        context.services.devices.shadow(&path.id, request).await?,
+        path,
+    )
 }
 
 fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {

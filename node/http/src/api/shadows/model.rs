@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, value::RawValue};
 use utoipa::ToSchema;
 
-/// The classic shadow's name in our API.
-pub(crate) const CLASSIC: &str = "$classic";
-
 /// A page of shadow names.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Shadows {
@@ -46,7 +43,10 @@ pub(crate) struct Shadow {
 /// PUT clears omitted sections.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[expect(dead_code, reason = "only describes the request body")]
+#[expect(
+    dead_code,
+    reason = "validates and documents the body, which is forwarded as text"
+)]
 pub(crate) struct ShadowSections {
     /// The desired state.
     #[schema(value_type = Option<Object>, required = false)]

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::stream::Latest;
+use umbel_services::time::Moment;
 use utoipa::ToSchema;
-
-use crate::time::Moment;
 
 /// The latest value of a metric.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]

@@ -1,6 +1,7 @@
 //! `RegisterCACertificate`: an authority of somebody else, whose devices are registered from now on.
 
 use axum::{
+    Extension,
     http::{HeaderValue, header},
     response::Response,
 };
@@ -10,19 +11,17 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::catalog::{Name, Verb as Becomes};
 use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
+use umbel_services::{access::Scope, json::both};
 
 use super::cas::{Registration, is_known, registration_code, whole};
-use crate::{
-    auth::Scope,
-    aws::{
-        call::Call,
-        catalog::AUTHORITIES,
-        error::{AwsError, Exception},
-        input::Parameters,
-        routes::{Route, routes},
-        tags::{Tag, store},
-        wire::{answer, both, shape},
-    },
+use crate::aws::{
+    call::Call,
+    catalog::AUTHORITIES,
+    error::{AwsError, Exception},
+    input::Parameters,
+    routes::{Route, routes},
+    tags::{Tag, store},
+    wire::{answer, shape},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -46,7 +45,7 @@ struct Brought {
 /// `RegisterCACertificate`. In the catalog it is called as its certificate is.
 async fn register(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
@@ -58,16 +57,13 @@ async fn register(
         let why = format!("caCertificate: {why}");
         AwsError::new(Exception::CertificateValidation, why)
     };
-    let now = call.backend.now();
+    let now = call.services.clock.wall();
     check_authority(&pem, now).map_err(|why| unfit(why.to_string()))?;
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
     let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
     let id = certificate_id(&certificate);
     let (name, arn) = (id.to_string(), call.arn("cacert", &id.to_string()));
-    let is_trusted = call.backend.enrolment().is_some_and(|signers| {
-        let trusted = signers.authorities();
-        trusted.contains(&certificate)
-    });
+    let is_trusted = call.services.issuer.authorities().contains(&certificate);
     if is_trusted || is_known(&call, id) {
         let why = "The CA certificate is already registered";
         return Err(AwsError::exists(why, name, arn));

@@ -19,11 +19,11 @@ use umbel_core::{
     time::Timestamp,
 };
 use umbel_pki::{Period, certificate_id};
+use umbel_services::{access::Scope, json::both};
 
 use super::refused as certificate_refused;
 use crate::{
     audit,
-    auth::Scope,
     aws::{
         call::Call,
         catalog::{AUTHORITIES, TEMPLATES},
@@ -31,7 +31,7 @@ use crate::{
         input::{Parameters, Segment},
         pagination::Marked,
         routes::{Route, routes},
-        wire::{answer, both, shape},
+        wire::{answer, shape},
     },
 };
 
@@ -114,20 +114,24 @@ impl Registration {
 }
 
 /// `GetRegistrationCode`.
-async fn code(call: Call, scope: Scope) -> Result<Response, AwsError> {
+async fn code(call: Call, Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
     whole(&scope)?;
     let code = registration_code(&call).await?;
     Ok(answer(json!({ "registrationCode": code })))
 }
 
 /// `DeleteRegistrationCode`. The code is the cluster's, and stays.
-async fn keep_code(scope: Scope) -> Result<Response, AwsError> {
+async fn keep_code(Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
     whole(&scope)?;
     Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
 }
 
 /// `DescribeCACertificate`.
-async fn describe(call: Call, scope: Scope, Segment(id): Segment) -> Result<Response, AwsError> {
+async fn describe(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+) -> Result<Response, AwsError> {
     whole(&scope)?;
     let one = known(&call, &id)?;
     let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
@@ -160,7 +164,11 @@ async fn describe(call: Call, scope: Scope, Segment(id): Segment) -> Result<Resp
 }
 
 /// `ListCACertificates`.
-async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
+async fn list(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
     whole(&scope)?;
     let marked = Marked::read(&parameters)?;
     let wanted = parameters.get("templateName");
@@ -182,7 +190,7 @@ async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Respon
 /// `ListCertificatesByCA`.
 async fn signed(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
@@ -204,7 +212,7 @@ struct Update {
 /// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
 async fn update(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(id): Segment,
     parameters: Parameters,
     body: Bytes,
@@ -241,7 +249,11 @@ async fn update(
 }
 
 /// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
-async fn delete(call: Call, scope: Scope, Segment(id): Segment) -> Result<Response, AwsError> {
+async fn delete(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+) -> Result<Response, AwsError> {
     whole(&scope)?;
     let one = known(&call, &id)?;
     only_registered(&one)?;
@@ -269,7 +281,7 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
     };
     let mut after = None;
     loop {
-        let page = call.backend.certificates().list(filter.clone(), after, 1);
+        let page = call.services.certificates.list(filter.clone(), after, 1);
         let page = page.await.map_err(certificate_refused)?;
         if !page.certificates.is_empty() {
             return Ok(true);
@@ -295,9 +307,7 @@ fn only_registered(one: &Known) -> Result<(), AwsError> {
 
 /// What whoever brings an authority has it sign.
 pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
-    let signers = call.backend.enrolment();
-    let signers =
-        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let signers = &call.services.issuer;
     let code = signers.registration_code().await;
     code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
 }

@@ -13,11 +13,11 @@ use umbel_core::{
     certificate::{Certificate, Filter},
     ids::DeviceId,
 };
+use umbel_services::access::Scope;
 
 use super::{attached, known, reached, refused, said};
 use crate::{
     audit::Change,
-    auth::Scope,
     aws::{
         call::Call,
         error::AwsError,
@@ -110,7 +110,7 @@ async fn of_thing_v2(
 /// `ListPrincipalThingsV2`.
 async fn things_of_v2(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
@@ -149,7 +149,7 @@ async fn arns(
         ..Filter::default()
     };
     let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
-    let page = call.backend.certificates().list(filter, after, limit);
+    let page = call.services.certificates.list(filter, after, limit);
     let page = page.await.map_err(refused)?;
     let found = reached(call, &scope, page.certificates).await;
     let arns = found
@@ -160,7 +160,11 @@ async fn arns(
 }
 
 /// `ListPrincipalThings`.
-async fn things_of(call: Call, scope: Scope, headers: HeaderMap) -> Result<Response, AwsError> {
+async fn things_of(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
     let one = principal(&call, &scope, &headers).await?;
     let thing = one.device.as_ref().map(DeviceId::as_str);
     Ok(answer(json!({ "things": Vec::from_iter(thing) })))
@@ -168,7 +172,7 @@ async fn things_of(call: Call, scope: Scope, headers: HeaderMap) -> Result<Respo
 
 /// Whether somebody attached a certificate to a thing, which is then not deleted.
 pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
-    let certificates = call.backend.certificates();
+    let certificates = &call.services.certificates;
     let mut after = None;
     loop {
         let filter = Filter {
@@ -230,7 +234,7 @@ async fn assign(
     device: Option<DeviceId>,
 ) -> Result<Response, AwsError> {
     let before = said(&one);
-    let kept = call.backend.certificates().assign(one, device).await;
+    let kept = call.services.certificates.assign(one, device).await;
     let kept = kept.map_err(refused)?;
     Ok(done(Change::replaced(Some(&before), &said(&kept))))
 }

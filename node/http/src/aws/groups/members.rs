@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use axum::response::Response;
+use axum::{Extension, response::Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
@@ -12,10 +12,10 @@ use umbel_core::{
     catalog::{Group, Kind, Name},
     query::{Query, QueryError},
 };
+use umbel_services::access::Scope;
 
 use super::{is_dynamic, shown};
 use crate::{
-    auth::Scope,
     aws::{
         call::Call,
         catalog::{GROUPS, named, read},
@@ -125,7 +125,7 @@ async fn regroup(
 /// `ListThingGroupsForThing`: those that somebody put it into, and those whose query it matches.
 async fn groups_of(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
@@ -150,7 +150,7 @@ async fn groups_of(
 /// `ListThingsInThingGroup`. A page may hold fewer than it could and still have a next one.
 async fn things_of(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
@@ -165,7 +165,7 @@ async fn things_of(
         query: query(&call, &groups)?,
         ..Filter::default()
     });
-    let page = call.backend.devices(filter, after, limit).await?;
+    let page = call.services.devices.list(filter, after, limit).await?;
     // Queries do not tell `A` from `a`.
     let has_query = Group::of(&group).query.is_some();
     let is_in = |device: &DeviceView| {
@@ -193,7 +193,7 @@ fn query(call: &Call, groups: &[Name]) -> Result<Option<Query>, AwsError> {
         let one = Query::parse(&format!("group:\"{name}\"")).map_err(|error| wrong(&error))?;
         all = Some(all.map_or_else(|| one.clone(), |all| all.or(&one)));
     }
-    let asked = all.map(|all| call.backend.catalog().asked(&all));
+    let asked = all.map(|all| call.services.catalog.asked(&all));
     let asked = asked.transpose().map_err(|error| wrong(&error))?;
     if let Some(asked) = &asked {
         asked.answerable().map_err(wrong)?;

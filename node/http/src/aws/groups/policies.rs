@@ -11,9 +11,9 @@ use umbel_core::{
     access::{Area, Verb},
     catalog::{self, Group, Name, Rejected},
 };
+use umbel_services::catalog::Refused;
 
 use crate::{
-    api::members,
     audit::Change,
     aws::{
         call::Call,
@@ -21,7 +21,7 @@ use crate::{
         error::{AwsError, Exception},
         wire::answer,
     },
-    catalog::Refused,
+    json::members,
 };
 
 /// How often a change begins anew after somebody else was faster.

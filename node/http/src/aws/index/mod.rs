@@ -18,17 +18,17 @@ use umbel_core::{
     query::{Query, QueryError},
     time::Timestamp,
 };
+use umbel_services::{access::Scope, catalog::CatalogService, devices::arn::thing_id};
 
 use super::{
     call::Call,
     error::{AwsError, Exception},
     input::{self, Segment},
-    names::thing_id,
     routes::{Route, routes},
     things::found,
     wire::{answer, shape},
 };
-use crate::{audit::Change, auth::Scope, catalog::Definitions, cursor};
+use crate::{audit::Change, cursor};
 
 /// The one there is.
 const NAME: &str = "AWS_Things";
@@ -71,9 +71,13 @@ struct OfThings {
 }
 
 /// `SearchIndex`. A page may hold fewer than it could and still have a next one.
-async fn search(call: Call, scope: Scope, body: Bytes) -> Result<Response, AwsError> {
+async fn search(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    body: Bytes,
+) -> Result<Response, AwsError> {
     let said: Search = shape(&body)?;
-    let catalog = call.backend.catalog();
+    let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
     let filter = scope.narrow(filter);
     let limit = said.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
@@ -85,7 +89,10 @@ async fn search(call: Call, scope: Scope, body: Bytes) -> Result<Response, AwsEr
         let id = cursor::decode(&token).and_then(|id| DeviceId::parse(&id).ok());
         id.ok_or_else(|| AwsError::invalid("Invalid nextToken"))
     });
-    let page = call.backend.devices(filter, after.transpose()?, limit);
+    let page = call
+        .services
+        .devices
+        .list(filter, after.transpose()?, limit);
     let page = page.await?;
     let things = page.devices.iter().filter(|device| scope.has(device));
     let things: Vec<_> = things.map(shown).collect();
@@ -102,7 +109,7 @@ struct Connectivity {
 /// `GetThingConnectivityData`.
 async fn connectivity(
     call: Call,
-    scope: Scope,
+    Extension(scope): Extension<Scope>,
     Segment(thing): Segment,
     body: Bytes,
 ) -> Result<Response, AwsError> {
@@ -184,7 +191,7 @@ async fn configure(body: Bytes) -> Result<Response, AwsError> {
 
 /// What a query of a request asks for.
 pub(super) fn filter(
-    catalog: &dyn Definitions,
+    catalog: &CatalogService,
     index: Option<&str>,
     query: &str,
 ) -> Result<Filter, AwsError> {

@@ -8,18 +8,16 @@ use axum::{
 use bytes::Bytes;
 use serde_json::json;
 use umbel_core::catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members};
+use umbel_services::catalog::Refused;
 
 use super::{Wanted, document, found, name};
-use crate::{
-    aws::{
-        call::Call,
-        catalog::POLICIES,
-        error::{AwsError, Exception},
-        input::{Parameters, Segment},
-        routes::{Route, routes},
-        wire::{answer, shape},
-    },
-    catalog::Refused,
+use crate::aws::{
+    call::Call,
+    catalog::POLICIES,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    routes::{Route, routes},
+    wire::{answer, shape},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {

@@ -1,20 +1,18 @@
 //! A certificate with which somebody brings new devices in by hand: good for minutes, and for one template.
 
-use axum::response::Response;
+use axum::{Extension, response::Response};
 use serde_json::json;
 use umbel_core::{access::Grant, catalog::Template};
+use umbel_services::access::Scope;
 
 use super::{found, named, unsigned};
-use crate::{
-    auth::Scope,
-    aws::{
-        call::Call,
-        catalog::TEMPLATES,
-        error::{AwsError, Exception},
-        input::Segment,
-        routes::{Route, routes},
-        wire::answer,
-    },
+use crate::aws::{
+    call::Call,
+    catalog::TEMPLATES,
+    error::{AwsError, Exception},
+    input::Segment,
+    routes::{Route, routes},
+    wire::answer,
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -25,7 +23,11 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
 }
 
 /// `CreateProvisioningClaim`. The private key is told once and kept nowhere, and no list has the certificate.
-async fn create(call: Call, scope: Scope, Segment(name): Segment) -> Result<Response, AwsError> {
+async fn create(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(name): Segment,
+) -> Result<Response, AwsError> {
     if !scope.is_whole() {
         let why = "a claim can provision any new device: use credentials without a device scope";
         return Err(AwsError::new(Exception::Forbidden, why));
@@ -38,9 +40,7 @@ async fn create(call: Call, scope: Scope, Segment(name): Segment) -> Result<Resp
     {
         call.grantor().check(Grant::Claim(&template))?;
     }
-    let signers = call.backend.enrolment();
-    let signers =
-        signers.ok_or_else(|| AwsError::invalid("this node does not sign certificates"))?;
+    let signers = &call.services.issuer;
     let claim = signers.claim(&name).map_err(unsigned)?;
     Ok(answer(json!({
         "certificateId": claim.id.to_string(),

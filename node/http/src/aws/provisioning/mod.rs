@@ -19,6 +19,7 @@ use umbel_core::{
     catalog::{self, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
     json::{Json, Members, write_value},
 };
+use umbel_services::{catalog::Refused, certificates::Unsigned, json::both};
 
 use super::{
     call::Call,
@@ -27,9 +28,8 @@ use super::{
     input::{Parameters, Segment},
     routes::{Route, routes},
     tags::{Tag, store},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
-use crate::{catalog::Refused, enrolment::Unsigned};
 
 /// How often a change begins anew after somebody else was faster.
 const ATTEMPTS: usize = 3;
@@ -125,7 +125,7 @@ async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
             return Err(AwsError::invalid(why));
         },
     }
-    let versions = TemplateVersions::first(&said.template_body, call.backend.now());
+    let versions = TemplateVersions::first(&said.template_body, call.services.clock.wall());
     versions.write(&mut spec);
     let tags = store::checked(&said.tags)?;
     let verb = catalog::Verb::Create(text(spec));

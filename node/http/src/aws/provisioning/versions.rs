@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::catalog::{Name, Resource, TemplateVersion, TemplateVersions};
+use umbel_services::json::both;
 
 use super::{TEMPLATES, edit, found, named, read, refused};
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
         input::{Parameters, Segment},
         pagination::limit,
         routes::{Route, routes},
-        wire::{answer, both, shape},
+        wire::{answer, shape},
     },
     cursor,
 };
@@ -76,7 +77,7 @@ async fn create(
     let name = named(&name)?;
     let said: Said = shape(&body)?;
     let is_default = parameters.flag("setAsDefault")?;
-    let now = call.backend.now();
+    let now = call.services.clock.wall();
     let made = edit(&call, &name, |_, versions| {
         let number = versions.add(&said.template_body, now).map_err(refused)?;
         if is_default {

@@ -11,6 +11,7 @@ use umbel_core::{
     catalog::{Name, Resource, Verb},
     execution::Command,
 };
+use umbel_services::json::both;
 
 use super::command_template::Template;
 use crate::aws::{
@@ -21,7 +22,7 @@ use crate::aws::{
     pagination::Marked,
     routes::{Route, routes},
     tags::{Tag, entries},
-    wire::{answer, both, one_of, shape, strip},
+    wire::{answer, one_of, shape, strip},
 };
 
 /// The other one is for vehicles.

@@ -4,7 +4,7 @@ use axum::{http::Method, response::Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_actors::remote::executions::Of;
+use umbel_actors::rollouts::Of;
 use umbel_core::{
     access::Verb::{Read, Write},
     catalog::Name,
@@ -12,6 +12,7 @@ use umbel_core::{
     ids::ClientId,
     time::Timestamp,
 };
+use umbel_services::json::both;
 
 use super::{
     executions::{ask, listing, page, reached, unknown},
@@ -24,7 +25,7 @@ use crate::aws::{
     error::AwsError,
     input::{self, Parameters, Segment, Segments},
     routes::{Route, routes},
-    wire::{answer, both, shape},
+    wire::{answer, shape},
 };
 
 pub(in crate::aws) fn routes() -> Vec<Route> {
@@ -52,7 +53,7 @@ async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsErro
     if call.is_for_jobs_data || verb == Write {
         // Answers hold the document of the job.
         JOBS.need(&call, Read)?;
-        return asking.answer(call.backend.as_ref()).await;
+        return asking.answer(&call.services).await;
     }
     let parameters = &asking.parameters;
     let Some(job) = &asking.job else {
@@ -71,7 +72,7 @@ async fn of_either_plane(call: Call, asking: Asking) -> Result<Response, AwsErro
         "forceCanceled": (one.status == Status::Canceled).then_some(one.started_at.is_some()),
         "statusDetails": { "detailsMap": Some(&one.details).filter(|said| !said.is_empty()) },
         "versionNumber": one.version,
-        "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.backend.now()).as_secs()),
+        "approximateSecondsBeforeTimedOut": deadline.map(|at| at.since(call.services.clock.wall()).as_secs()),
     });
     Ok(answer(
         json!({ "execution": both(both(names(&call, &one), summary(&one)), more) }),

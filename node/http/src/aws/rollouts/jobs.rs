@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::response::Response;
+use axum::{Extension, response::Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,26 +15,26 @@ use umbel_core::{
     rollout::{Cancel, Order, Rollout, State, Steer},
     time::Timestamp,
 };
+use umbel_services::{
+    access::{Scope, visibility},
+    json::both,
+};
 
 use super::{
     executions::reached,
     job_config::{self, Pace},
     job_schedule::Scheduling,
 };
-use crate::visibility;
-use crate::{
-    auth::Scope,
-    aws::{
-        call::Call,
-        catalog::{GROUPS, JOBS, named, read, spec, value},
-        error::{AwsError, Exception},
-        input::{self, Parameters, Segment},
-        names::name_of,
-        pagination::Marked,
-        routes::{Route, routes},
-        tags::{Tag, entries},
-        wire::{answer, both, one_of, shape},
-    },
+use crate::aws::{
+    call::Call,
+    catalog::{GROUPS, JOBS, named, read, spec, value},
+    error::{AwsError, Exception},
+    input::{self, Parameters, Segment},
+    names::name_of,
+    pagination::Marked,
+    routes::{Route, routes},
+    tags::{Tag, entries},
+    wire::{answer, one_of, shape},
 };
 
 const SELECTIONS: [&str; 2] = ["CONTINUOUS", "SNAPSHOT"];
@@ -176,17 +176,14 @@ impl Job {
 
     /// The job as a caller with read permission sees it.
     pub(super) async fn visible(call: &Call, id: &str) -> Result<Self, AwsError> {
-        let (backend, scope) = (
-            call.backend.as_ref(),
-            call.may(Read, Area::Catalog(JOBS.kind))?,
-        );
+        let (services, scope) = (&call.services, call.may(Read, Area::Catalog(JOBS.kind))?);
         let (name, resource) = JOBS.known(call, id)?;
-        if !visibility::is_visible(backend, &scope, (JOBS.kind, &name), &resource).await? {
+        if !visibility::is_visible(services, &scope, (JOBS.kind, &name), &resource).await? {
             return Err(JOBS.unknown(id));
         }
         let mut job = Self::of(call, &name, &resource).ok_or_else(|| JOBS.unknown(id))?;
         let named = &mut job.rollout.definition.targets.devices;
-        let own = scope.only(backend, Vec::from_iter(named.clone()), |id| id.as_str());
+        let own = scope.only(services, Vec::from_iter(named.clone()), |id| id.as_str());
         *named = own.await.into_iter().collect();
         Ok(job)
     }
@@ -290,7 +287,12 @@ async fn describe(call: Call, Segment(id): Segment) -> Result<Response, AwsError
     } = &job.rollout;
     let mut progress = Vec::new();
     if call.may(Read, Area::Catalog(JOBS.kind))?.is_whole() {
-        progress = call.backend.executions()?.progress(&[&job.rollout]).await?;
+        progress = call
+            .services
+            .fleet
+            .executions()?
+            .progress(&[&job.rollout])
+            .await?;
     }
     let cause = status.cancel.and_then(|_| status.cause());
     let more = json!({
@@ -398,8 +400,12 @@ async fn delete(
 }
 
 /// `ListJobs`: the newest first.
-async fn list(call: Call, scope: Scope, parameters: Parameters) -> Result<Response, AwsError> {
-    let hidden = visibility::hidden(call.backend.as_ref(), &scope, JOBS.kind).await?;
+async fn list(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let hidden = visibility::hidden(&call.services, &scope, JOBS.kind).await?;
     let wanted = Marked::by_age(&parameters, None)?;
     let status = one_of("status", parameters.get("status"), &STATUSES)?;
     let selection = one_of(

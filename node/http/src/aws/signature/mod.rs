@@ -126,13 +126,13 @@ impl<'a> Signature<'a> {
 
     /// Whether the owner of this secret signed this request. Takes as long whatever is wrong.
     pub(super) fn is_by(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
-        let text = canonical::request(request, &self.headers, &hex(&digest(&SHA256, body)));
+        let text = canonical::request(request, &self.headers, &hex::encode(digest(&SHA256, body)));
         let text = self.to_sign(&text);
         hmac::verify(&self.key(secret), text.as_bytes(), &self.tag).is_ok()
     }
 
     fn to_sign(&self, canonical: &str) -> String {
-        let hash = hex(&digest(&SHA256, canonical.as_bytes()));
+        let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
         format!("{ALGORITHM}\n{}\n{}\n{hash}", self.date, self.scope)
     }
 
@@ -157,14 +157,7 @@ fn time(text: &str) -> Option<Timestamp> {
     Timestamp::parse(&text).filter(|_| is_whole)
 }
 
-fn hex(bytes: &impl AsRef<[u8]>) -> String {
-    let bytes = bytes.as_ref().iter();
-    bytes.fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
-}
-
 /// What is no hex is the signature of nothing.
 fn of_hex(text: &str) -> Vec<u8> {
-    let pairs = (0..text.len()).step_by(2);
-    let bytes = pairs.map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok());
-    bytes.collect::<Option<_>>().unwrap_or_default()
+    hex::decode(text).unwrap_or_default()
 }

@@ -1,0 +1,75 @@
+//! The owner's part of the events of devices. They lie in the shard of their device. No actor holds them: they change one batch
+//! at a time in each shard.
+
+use std::sync::Arc;
+
+use umbel_core::event::Event;
+
+use super::{
+    queries,
+    rows::Batch,
+    rpc::{EventOperation, EventPage, EventResponse},
+    writer::Writer,
+};
+use crate::{fleet::LocalFleet, model::Refused, ports::EventObserver, shard::Shard};
+
+/// Most events in a page.
+pub(super) const EVENTS_MAX: usize = 1_000;
+
+impl LocalFleet {
+    /// Tells somebody, from now on, of each change to an event of a device that this node owns.
+    pub fn observe_events(&self, observer: Arc<dyn EventObserver>) {
+        self.common.feed.event_observers.write().push(observer);
+    }
+}
+
+pub(super) async fn of_shard(
+    fleet: &LocalFleet,
+    shard: &Shard,
+    request: EventOperation,
+) -> Result<EventResponse, Refused> {
+    let writer = Writer::of(shard);
+    Ok(match request {
+        EventOperation::Write(device, parts) => {
+            EventResponse::Written(writer.await?.write(&device, parts).await?)
+        },
+        EventOperation::Delete(numbers) => {
+            writer.await?.erase(numbers).await?;
+            EventResponse::Done(())
+        },
+        EventOperation::Held(files) => EventResponse::Held(writer.await?.held(files)?),
+        EventOperation::Collected(files) => {
+            writer.await?.collected(files).await?;
+            EventResponse::Done(())
+        },
+        EventOperation::Get(device, id) => {
+            let get = move |rows: &Batch<'_>| {
+                let event = rows.named(&device, &id)?;
+                let is_purged = rows.is_purged(&device)?;
+                Ok(event.into_iter().filter(|_| !is_purged).collect())
+            };
+            read(fleet, shard, get).await?
+        },
+        EventOperation::Arrivals(device, after, limit) => {
+            let list = move |rows: &Batch<'_>| queries::arrivals(rows, &device, after, limit);
+            read(fleet, shard, list).await?
+        },
+        EventOperation::Changes(after, limit) => {
+            let list = move |rows: &Batch<'_>| queries::changes(rows, after, limit);
+            read(fleet, shard, list).await?
+        },
+    })
+}
+
+async fn read(
+    fleet: &LocalFleet,
+    shard: &Shard,
+    events: impl FnOnce(&Batch<'_>) -> Result<Vec<Event>, Refused> + Send + 'static,
+) -> Result<EventResponse, Refused> {
+    let read = move |shards: &[Arc<Shard>]| {
+        let shard = shards.first().ok_or(Refused::NotOwner)?;
+        events(&Batch::new(shard.rows()))
+    };
+    let events = fleet.read_all(&[shard.id], read).await?;
+    Ok(EventResponse::Page(EventPage { events, next: None }))
+}

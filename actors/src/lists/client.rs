@@ -1,0 +1,160 @@
+//! The lists that the devices of sites hold, wherever their owners are.
+
+use std::collections::BTreeMap;
+
+use umbel_core::{
+    list_sync::{Diff, ListId, Revision},
+    site_sync::Replica,
+    time::Timestamp,
+};
+
+use super::rpc::{Changed, Entry, FindEntry, ListCall, ListOperation, ListResponse, Summary};
+use crate::{
+    model::Refused,
+    router::FleetRouter,
+    rpc::{Variant, extract},
+};
+
+const ISSUER_KEY: &str = "list-issuer";
+
+/// The lists of all sites. Cheap to clone.
+#[derive(Clone)]
+pub struct Lists(FleetRouter);
+
+impl FleetRouter {
+    /// The lists of all sites, once every member of the cluster can read their rows.
+    pub fn lists(&self) -> Option<Lists> {
+        self.0.supports::<ListCall>().then(|| Lists(self.clone()))
+    }
+}
+
+impl Lists {
+    /// Entries that [`Lists::read`] should be asked for at once: a megabyte at most.
+    pub const READ_MAX: usize = 64;
+
+    /// Makes all of these changes, or says which bound forbids it; `None` removes.
+    pub async fn change(
+        &self,
+        list: &ListId,
+        entries: BTreeMap<String, Option<Entry>>,
+    ) -> Result<Result<Changed, String>, Refused> {
+        self.ask(
+            list,
+            ListOperation::Change {
+                entries,
+                again: false,
+            },
+        )
+        .await
+    }
+
+    pub(crate) async fn sync(
+        &self,
+        list: &ListId,
+        theirs: BTreeMap<String, Option<Replica>>,
+    ) -> Result<(), Refused> {
+        let changed: Result<Changed, String> = self.ask(list, ListOperation::Sync(theirs)).await?;
+        changed.map(drop).map_err(|why| {
+            tracing::warn!(
+                site = list.site,
+                list = list.name,
+                "list entries from the other side of the site link are delayed: {why}"
+            );
+            Refused::TooLarge
+        })
+    }
+
+    /// Has all devices get an entry again; the version of the list then.
+    pub async fn touch(&self, list: &ListId, id: String) -> Result<u64, Refused> {
+        let changed: Result<Changed, String> = self.ask(list, ListOperation::Touch(id)).await?;
+        // Touching adds no entry, so it reaches no limit.
+        Ok(changed.map_err(|_limit| Refused::Unknown)?.version)
+    }
+
+    /// Identifies this cluster as the one that assigns versions.
+    pub async fn issuer(&self) -> Result<String, Refused> {
+        match self.0.kv()?.get(ISSUER_KEY).await? {
+            Some(issuer) => Ok(issuer),
+            None => self.replace_issuer(None).await,
+        }
+    }
+
+    /// Invalidates all versions that this cluster gave out, so that each device gets a full sync.
+    pub async fn renew_issuer(&self) -> Result<(), Refused> {
+        let old = self.0.kv()?.get(ISSUER_KEY).await?;
+        self.replace_issuer(old).await.map(drop)
+    }
+
+    async fn replace_issuer(&self, old: Option<String>) -> Result<String, Refused> {
+        let now = self.0.local().common.clock.shared();
+        let new = format!("{:x}-{:x}", now.millis(), self.0.0.new_call().id.boot);
+        let store = self.0.kv()?;
+        let stored = store.swap(ISSUER_KEY, old, new, crate::KvStore::FOREVER);
+        stored.await?.ok_or(Refused::Unavailable)
+    }
+
+    /// When an entry was last written; `None` if the list does not have it.
+    pub async fn changed_at(&self, list: &ListId, id: &str) -> Result<Option<Timestamp>, Refused> {
+        const PAGE: usize = 256;
+        // A page begins after an ID, and a prefix sorts before the whole ID.
+        let mut after = id.to_owned();
+        after.pop();
+        loop {
+            let (mut page, _) = self.page(list, after, PAGE).await?;
+            if let Some((found, revision)) = page.iter().find(|(other, _)| other.as_str() >= id) {
+                return Ok((found == id).then_some(revision.at));
+            }
+            let Some((end, _)) = page.pop() else {
+                return Ok(None);
+            };
+            after = end;
+        }
+    }
+
+    /// What a device lacks that has a version, and what it has then; `None` has it begin anew.
+    pub async fn diff(
+        &self,
+        list: &ListId,
+        since: Option<u64>,
+        model: Option<String>,
+    ) -> Result<(Diff, Summary), Refused> {
+        self.ask(list, ListOperation::Diff { since, model }).await
+    }
+
+    /// The bodies of those of these entries that are there.
+    pub async fn read(&self, list: &ListId, ids: Vec<String>) -> Result<Vec<String>, Refused> {
+        if ids.is_empty() {
+            return Ok(ids);
+        }
+        self.ask(list, ListOperation::Read(ids)).await
+    }
+
+    /// Entries after an id, which is empty for the first page.
+    pub async fn page(
+        &self,
+        list: &ListId,
+        after: String,
+        limit: usize,
+    ) -> Result<(Vec<(String, Revision)>, Summary), Refused> {
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        self.ask(list, ListOperation::Page { after, limit }).await
+    }
+
+    /// The lists that have an entry of this id.
+    pub async fn holding(&self, id: &str) -> Result<Vec<ListId>, Refused> {
+        let request = |shards| FindEntry {
+            shards,
+            id: id.to_owned(),
+        };
+        Ok(self.0.0.scatter(request).await?.concat())
+    }
+
+    async fn ask<T: Variant<ListResponse>>(
+        &self,
+        list: &ListId,
+        operation: ListOperation,
+    ) -> Result<T, Refused> {
+        let list = list.clone();
+        extract(self.0.0.call(ListCall { list, operation }).await?)
+    }
+}

@@ -1,0 +1,136 @@
+//! Tests of channels and previews of rules, for the API. Any node serves them.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+
+use umbel_actors::{FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
+use umbel_core::{
+    alert::{
+        Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
+    },
+    catalog::Name,
+    time::Timestamp,
+};
+
+use super::{
+    evaluator,
+    sender::Sender,
+    sources::{Memory, Question, Sources},
+};
+use crate::{catalog::CatalogService, sinks::SinkService};
+
+/// The result of [`AlertService::preview`].
+#[derive(Debug)]
+pub struct Preview {
+    /// The findings, including those of device groups that are clear.
+    pub evaluation: Evaluation,
+    /// Number of selected devices that have a value of the rule's metric. `None` if it is unknown, or the rule has no metric.
+    pub metric_devices: Option<u64>,
+}
+
+/// A bound that every value exceeds.
+const ANY_VALUE: Bound = Bound {
+    is_upper: true,
+    limit: f64::MIN,
+    clear: f64::MIN,
+};
+const ANY_AGE: Duration = Duration::from_hours(365 * 24);
+
+pub struct AlertService {
+    pub(crate) sources: Sources,
+    pub(crate) sender: Arc<Sender>,
+}
+
+impl AlertService {
+    pub(crate) fn new(catalog: &CatalogService, router: &FleetRouter, sinks: &SinkService) -> Self {
+        let outbox = Arc::clone(&sinks.cluster.0.broker);
+        Self {
+            sender: Sender::new(&catalog.store, router, outbox, &catalog.clock),
+            sources: Sources {
+                catalog: Arc::clone(&catalog.store),
+                router: router.clone(),
+                cluster: sinks.cluster.clone(),
+                sinks: sinks.clone(),
+                shadow_fields: catalog.shadow_fields(),
+                clock: Arc::clone(&catalog.clock),
+            },
+        }
+    }
+
+    /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
+    pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
+        self.sender.link_to(api, http);
+        let (sources, sender) = (Arc::new(self.sources.clone()), Arc::clone(&self.sender));
+        tokio::spawn(evaluator::run(sources, sender)).into()
+    }
+
+    /// Unlike the evaluator, this reports clear groups too, and exports no metrics.
+    async fn preview_devices(
+        &self,
+        question: &Question,
+        rule: &DeviceRule,
+    ) -> Result<Preview, Refused> {
+        let probe = match self.sources.probe(question, rule) {
+            Ok(probe) => probe,
+            Err(why) => {
+                return Ok(Preview {
+                    evaluation: Evaluation::failed(why),
+                    metric_devices: None,
+                });
+            },
+        };
+        let (groups, missing) = question.store.survey(&probe, &question.tracked).await?;
+        let all = groups.counts.keys().cloned().collect();
+        Ok(Preview {
+            evaluation: rule.judge(groups, missing, &mut Populations::default(), &all),
+            metric_devices: metric_devices(question, probe).await,
+        })
+    }
+
+    /// Sends one test notification from this node; `None` if there is no such channel.
+    pub fn test<'a>(&'a self, channel: &'a Name) -> BoxFuture<'a, Option<Delivery>> {
+        Box::pin(self.sender.test(channel))
+    }
+
+    /// Evaluates a rule once, without storing or sending anything.
+    pub fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
+        Box::pin(async move {
+            let sources = &self.sources;
+            let question = Question {
+                store: sources.router.alerts()?,
+                rule,
+                silences: sources.catalog.read(|catalog| catalog.silences().into()),
+                open: BTreeSet::new(),
+                tracked: BTreeSet::new(),
+                series: Arc::default(),
+            };
+            if let Condition::Devices(rule) = &question.rule.condition {
+                return self.preview_devices(&question, rule).await;
+            }
+            // As if the rule had always existed: a new rule would first wait for a silent stream.
+            let mut memory = Memory::new(Timestamp::default());
+            Ok(Preview {
+                evaluation: sources.evaluate(&question, &mut memory).await,
+                metric_devices: None,
+            })
+        })
+    }
+}
+
+async fn metric_devices(question: &Question, probe: Probe) -> Option<u64> {
+    let concern = Concern::Metric {
+        name: probe.concern.metric()?.to_owned(),
+        bound: ANY_VALUE,
+        max_age: ANY_AGE,
+    };
+    let probe = Probe {
+        among: probe.among,
+        by: None,
+        concern,
+    };
+    let (groups, missing) = question
+        .store
+        .survey(&probe, &question.tracked)
+        .await
+        .ok()?;
+    (missing == 0).then(|| groups.counts.values().map(|count| count.affected).sum())
+}

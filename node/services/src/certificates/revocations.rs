@@ -1,0 +1,94 @@
+//! Ends the connections of clients whose certificate is revoked, as soon as this node hears of it.
+
+use std::sync::Arc;
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use tokio::{sync::watch, task::spawn_blocking};
+use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
+use umbel_cluster::meta::{Freshness, RevocationStore, Source};
+use umbel_mqtt::broker::Broker;
+
+use super::{CertificateService, first_use, usage};
+use crate::identity::AccessControl;
+
+/// Certificates that are refused although they are valid.
+const REFUSED: &str = "umbel_certificates_revoked";
+/// Connections that ended because the certificate was revoked.
+const ENDED: &str = "umbel_certificates_revoked_connections_total";
+
+pub fn describe() {
+    describe_gauge!(
+        REFUSED,
+        "Revoked or inactive certificates that have not expired yet"
+    );
+    describe_counter!(
+        ENDED,
+        "Connections closed because their certificate was revoked"
+    );
+    counter!(ENDED).increment(0);
+}
+
+/// Has it be known when certificates were used, and looks after those that end, as long as the handle is there.
+pub fn look_after(access: &Arc<AccessControl>, service: &CertificateService) -> [TaskHandle; 4] {
+    [
+        usage::spawn(service, access),
+        usage::spawn_eviction(service, access),
+        first_use::spawn(service, access),
+        service.router.spawn_certificate_expiry(),
+    ]
+}
+
+/// Follows the list as long as the handle is there.
+pub fn follow(
+    access: &Arc<AccessControl>,
+    revocations: &Arc<RevocationStore>,
+    freshness: &Freshness,
+    broker: &Arc<Broker>,
+    reauthorize: Box<dyn Fn() + Send + Sync>,
+) -> TaskHandle {
+    let enforcer = Enforcer {
+        access: Arc::clone(access),
+        broker: Arc::clone(broker),
+        revocations: Arc::clone(revocations),
+        adopted: freshness.cache(Source::Revocations),
+        reauthorize,
+        bans: 0,
+    };
+    Task::new("revocation_enforcement")
+        .on(revocations.watch())
+        .spawn(enforcer, |enforcer| Box::pin(enforcer.run()))
+}
+
+struct Enforcer {
+    access: Arc<AccessControl>,
+    broker: Arc<Broker>,
+    revocations: Arc<RevocationStore>,
+    adopted: watch::Sender<u64>,
+    reauthorize: Box<dyn Fn() + Send + Sync>,
+    bans: u64,
+}
+
+impl Enforcer {
+    async fn run(&mut self) -> TaskResult {
+        let row = *self.revocations.watch().borrow();
+        let (certificates, devices) = self
+            .revocations
+            .read(|revoked| (revoked.certificates(), revoked.bans()));
+        #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
+        gauge!(REFUSED).set(certificates as f64);
+        let ended = if certificates > 0 {
+            let (access, broker) = (Arc::clone(&self.access), Arc::clone(&self.broker));
+            spawn_blocking(move || broker.end_revoked(&|principal| access.has_revoked(principal)))
+                .await
+        } else {
+            Ok(0)
+        };
+        // What a connection has to be asked for itself is when its certificate was made.
+        if std::mem::replace(&mut self.bans, devices) != devices {
+            (self.reauthorize)();
+        }
+        self.adopted.send_replace(row);
+        counter!(ENDED).increment(ended? as u64);
+        Ok(Next::Scheduled)
+    }
+}

@@ -1,0 +1,394 @@
+//! The policies in force, and the apps they are for: what the configuration says, and where it says nothing, the catalog.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use parking_lot::{Mutex, RwLock};
+use umbel_core::{
+    catalog::{Catalog, Kind, Name, User, may_attach, policy_of_role},
+    policy::{OF_DEVICES, Policy, Subject},
+    shared_map::SharedMap,
+};
+
+use super::settings::{IdentitySettings, UserPolicy};
+
+/// The policy of the catalog that holds for all apps that have none of their own.
+const APP: &str = "app";
+/// Different sets of policies that certificates have and that are at hand; others are put together for each connect.
+const UNIONS_MAX: usize = 1_000;
+
+/// Somebody who comes with a name and a password.
+#[derive(Clone, Debug)]
+pub(super) struct Account {
+    /// The hash of the password.
+    pub(super) password: Option<Arc<str>>,
+    /// What it may do; nobody who has none comes in.
+    pub(super) policy: Option<Policy>,
+}
+
+/// See the module.
+pub(super) struct Rulebook {
+    device: Option<Policy>,
+    app: Option<Policy>,
+    users: BTreeMap<String, (Arc<str>, UserPolicy)>,
+    catalogued: RwLock<Arc<Catalogued>>,
+    /// Users whose password was replaced, until their connections are closed.
+    replaced: Mutex<BTreeSet<String>>,
+}
+
+/// What the catalog says.
+#[derive(Debug, Default)]
+struct Catalogued {
+    /// The catalog that it was read from.
+    source: Catalog,
+    device: Option<Policy>,
+    /// As apps may have them.
+    policies: SharedMap<Name, Policy>,
+    /// As devices may have them; none while no certificate can have any.
+    attachable: Option<SharedMap<Name, Policy>>,
+    /// The policies that groups have or inherit.
+    of_groups: SharedMap<Name, Vec<Name>>,
+    /// What several policies of a certificate allow together.
+    unions: Mutex<HashMap<Box<[Name]>, Policy>>,
+    users: SharedMap<Name, Account>,
+}
+
+impl Rulebook {
+    pub(super) fn new(settings: &IdentitySettings) -> Self {
+        let users = settings.users.iter().map(|user| {
+            let hash = Arc::from(user.password_hash.as_str());
+            (user.name.clone(), (hash, user.policy.clone()))
+        });
+        Self {
+            device: settings.device_policy.clone(),
+            app: settings.app_policy.clone(),
+            users: users.collect(),
+            catalogued: RwLock::default(),
+            replaced: Mutex::default(),
+        }
+    }
+
+    /// What devices may do.
+    pub(super) fn device(&self) -> Policy {
+        let own = self.device.clone();
+        let catalogued = || self.catalogued.read().device.clone();
+        own.or_else(catalogued)
+            .unwrap_or_else(Policy::device_default)
+    }
+
+    /// Whether certificates can have policies at all.
+    pub(super) fn may_attach(&self) -> bool {
+        self.catalogued.read().attachable.is_some()
+    }
+
+    /// Whether it matters which groups a device is in.
+    pub(super) fn has_groups(&self) -> bool {
+        !self.catalogued.read().of_groups.is_empty()
+    }
+
+    /// What a device in these groups may do whose certificate has these policies.
+    pub(super) fn of_member(&self, attached: &[Name], groups: &[Name]) -> Policy {
+        if groups.is_empty() {
+            return self.of(attached);
+        }
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let inherited = groups
+            .iter()
+            .filter_map(|group| catalogued.of_groups.get(group));
+        let all: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
+        self.of(&Vec::from_iter(all))
+    }
+
+    /// What a device may do whose certificate has these policies. One that is not there allows nothing.
+    pub(super) fn of(&self, attached: &[Name]) -> Policy {
+        if attached.is_empty() {
+            return self.device();
+        }
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let named = |name: &Name| {
+            if name.as_str() == OF_DEVICES {
+                return Some(self.device());
+            }
+            catalogued.attachable.as_ref()?.get(name).cloned()
+        };
+        if let [only] = attached {
+            return named(only).unwrap_or_else(Policy::deny_all);
+        }
+        let known = catalogued.unions.lock().get(attached).cloned();
+        if let Some(known) = known {
+            return known;
+        }
+        let union = Policy::merge(attached.iter().filter_map(named));
+        let mut unions = catalogued.unions.lock();
+        if unions.len() < UNIONS_MAX {
+            unions.insert(attached.into(), union.clone());
+        }
+        drop(unions);
+        union
+    }
+
+    /// Whether all of these are there.
+    pub(super) fn knows(&self, policies: &[Name]) -> bool {
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let all = catalogued.attachable.as_ref();
+        policies.iter().all(|name| {
+            name.as_str() == OF_DEVICES || all.is_some_and(|all| all.get(name).is_some())
+        })
+    }
+
+    /// Who comes under this name. An app of the configuration is no other than that one.
+    pub(super) fn account(&self, name: &str) -> Option<Account> {
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let Some((password, policy)) = self.users.get(name) else {
+            return catalogued.users.get(&Name::parse(name).ok()?).cloned();
+        };
+        let of_apps = || {
+            let own = self.app.clone();
+            own.or_else(|| catalogued.named(APP))
+                .unwrap_or_else(Policy::app_default)
+        };
+        let policy = match policy {
+            UserPolicy::Own(policy) => policy.clone(),
+            // Until somebody defines it, it allows nothing.
+            UserPolicy::Named(name) => catalogued
+                .policies
+                .get(name)
+                .cloned()
+                .unwrap_or_else(Policy::deny_all),
+            UserPolicy::OfApps => of_apps(),
+        };
+        Some(Account {
+            password: Some(Arc::clone(password)),
+            policy: Some(policy),
+        })
+    }
+
+    /// Takes in what the catalog says now; whether anything is different.
+    pub(super) fn adopt(&self, catalog: &Catalog) -> bool {
+        let before = Arc::clone(&self.catalogued.read());
+        let Some(adopted) = before.next(catalog).map(Arc::new) else {
+            return false;
+        };
+        *self.catalogued.write() = Arc::clone(&adopted);
+        let changed = catalog.changed_since(&before.source, Kind::User);
+        let replaced = changed.iter().filter(|name| {
+            let both = before.users.get(name).zip(adopted.users.get(name));
+            both.is_some_and(|(old, new)| new.password != old.password)
+                && !self.users.contains_key(name.as_str())
+        });
+        let replaced = replaced.map(|name| name.as_str().to_owned());
+        self.replaced.lock().extend(replaced);
+        true
+    }
+
+    pub(super) fn take_replaced(&self) -> BTreeSet<String> {
+        std::mem::take(&mut *self.replaced.lock())
+    }
+}
+
+impl Catalogued {
+    /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
+    fn next(&self, catalog: &Catalog) -> Option<Self> {
+        let changed = |kind| catalog.changed_since(&self.source, kind);
+        let (policies, mut roles, mut users) = (
+            changed(Kind::Policy),
+            changed(Kind::Role),
+            changed(Kind::User),
+        );
+        let has_groups = catalog.has_group_policies() || !self.of_groups.is_empty();
+        let groups = if has_groups {
+            changed(Kind::Group)
+        } else {
+            BTreeSet::new()
+        };
+        let may_attach = may_attach(catalog);
+        if may_attach == self.attachable.is_some()
+            && [&policies, &roles, &users, &groups]
+                .iter()
+                .all(|names| names.is_empty())
+        {
+            return None;
+        }
+        let parse = |name: &Name, subject| {
+            let document = Kind::Policy.shown(&catalog.get(Kind::Policy, name)?.spec);
+            Policy::parse_for(&document, subject).ok()
+        };
+        let all_for_devices = || {
+            let all = catalog.list(Kind::Policy, None);
+            all.filter_map(|(name, _)| Some((name.clone(), parse(name, Subject::Device)?)))
+                .collect()
+        };
+        let mut next = Self {
+            source: catalog.clone(),
+            device: self.device.clone(),
+            policies: self.policies.clone(),
+            attachable: may_attach.then(|| self.attachable.clone().unwrap_or_else(all_for_devices)),
+            of_groups: self.of_groups.clone(),
+            unions: Mutex::default(),
+            users: self.users.clone(),
+        };
+        let users_of = |kind, name: &Name, wanted| {
+            let all = catalog
+                .users(kind, name)
+                .filter(|(kind, _)| *kind == wanted);
+            all.map(|(_, name)| name.clone()).collect::<Vec<_>>()
+        };
+        for name in &policies {
+            // A policy for devices only is none for apps.
+            next.policies.set(name, parse(name, Subject::App));
+            if let Some(attachable) = &mut next.attachable {
+                attachable.set(name, parse(name, Subject::Device));
+            }
+            if name.as_str() == OF_DEVICES {
+                next.device = parse(name, Subject::Device);
+            }
+            roles.extend(users_of(Kind::Policy, name, Kind::Role));
+        }
+        users.extend(
+            roles
+                .iter()
+                .flat_map(|role| users_of(Kind::Role, role, Kind::User)),
+        );
+        for name in &users {
+            let account = next.account(name);
+            next.users.set(name, account);
+        }
+        for group in &groups {
+            next.follow_group(group);
+        }
+        Some(next)
+    }
+
+    fn account(&self, name: &Name) -> Option<Account> {
+        let user = User::of(self.source.get(Kind::User, name)?);
+        let roles = user
+            .roles
+            .iter()
+            .filter_map(|role| self.source.get(Kind::Role, role));
+        let policies = roles.filter_map(|role| self.policies.get(&policy_of_role(role)?));
+        let policies: Vec<_> = policies.cloned().collect();
+        (!user.is_disabled).then(|| Account {
+            password: user.password.map(Arc::from),
+            policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
+        })
+    }
+
+    /// Updates the policies of a group and of the groups below it.
+    fn follow_group(&mut self, group: &Name) {
+        for name in self.source.below(group, true).iter().chain([group]) {
+            let policies = self.source.policies_of_group(name);
+            self.of_groups
+                .set(name, (!policies.is_empty()).then_some(policies));
+        }
+    }
+
+    fn named(&self, name: &str) -> Option<Policy> {
+        self.policies.get(&Name::parse(name).ok()?).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::{catalog::Resource, time::Timestamp};
+
+    use super::*;
+
+    fn put(catalog: &mut Catalog, kind: Kind, name: &str, spec: &str, revision: u64) {
+        let resource = Resource {
+            spec: spec.to_owned(),
+            revision,
+            changed_at: Timestamp::default(),
+            changed_by: "test".to_owned(),
+        };
+        catalog.put(kind, &Name::parse(name).unwrap(), Some(resource));
+    }
+
+    fn allowing(topic: &str) -> String {
+        format!(
+            r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":"iot:Publish","Resource":"topic/{topic}"}}]}}"#
+        )
+    }
+
+    fn may(policy: &Policy, topic: &str) -> bool {
+        use umbel_core::{ids::ClientId, policy::Context};
+
+        let client = ClientId::parse("c").unwrap();
+        policy
+            .compile(&Context::new(client))
+            .may_publish(topic, false)
+    }
+
+    fn rulebook(users: &[(&str, UserPolicy)]) -> Rulebook {
+        let users = users
+            .iter()
+            .map(|(name, policy)| ((*name).to_owned(), (Arc::from("hash"), policy.clone())));
+        Rulebook {
+            device: None,
+            app: None,
+            users: users.collect(),
+            catalogued: RwLock::default(),
+            replaced: Mutex::default(),
+        }
+    }
+
+    #[test]
+    fn somebody_of_the_catalog_may_do_what_the_policies_of_the_roles_say() {
+        let (rules, mut catalog) = (rulebook(&[]), Catalog::default());
+        put(&mut catalog, Kind::Policy, "a", &allowing("a"), 1);
+        put(&mut catalog, Kind::Policy, "b", &allowing("b"), 2);
+        for (revision, role) in [(3, "a"), (4, "b")] {
+            let spec = format!(r#"{{"policy":"{role}"}}"#);
+            put(&mut catalog, Kind::Role, role, &spec, revision);
+        }
+        let anna = r#"{"password":"set","roles":["a","b","viewer"]}"#;
+        put(&mut catalog, Kind::User, "anna", anna, 5);
+        put(
+            &mut catalog,
+            Kind::User,
+            "otto",
+            r#"{"roles":["viewer"]}"#,
+            6,
+        );
+        assert!(rules.adopt(&catalog));
+        assert!(!rules.adopt(&catalog), "nothing is new");
+        let anna = rules.account("anna").unwrap().policy.unwrap();
+        let may = ["a", "b", "c"].map(|topic| may(&anna, topic));
+        assert_eq!(may, [true, true, false]);
+        assert!(rules.account("otto").unwrap().policy.is_none());
+        assert!(rules.account("eva").is_none());
+        put(&mut catalog, Kind::User, "anna", r#"{"disabled":true}"#, 7);
+        assert!(rules.adopt(&catalog));
+        assert!(rules.account("anna").is_none());
+    }
+
+    #[test]
+    fn what_stands_in_the_configuration_wins() {
+        let own = Policy::parse_for(&allowing("own"), Subject::App).unwrap();
+        let named = |name: &str| UserPolicy::Named(Name::parse(name).unwrap());
+        let mut rules = rulebook(&[
+            ("own", UserPolicy::Own(own.clone())),
+            ("named", named("shop")),
+            ("other", named("missing")),
+            ("app", UserPolicy::OfApps),
+        ]);
+        let mut catalog = Catalog::default();
+        for (revision, name) in [(1, "shop"), (2, "app"), (3, "device")] {
+            put(&mut catalog, Kind::Policy, name, &allowing(name), revision);
+        }
+        put(&mut catalog, Kind::User, "own", r#"{"roles":["admin"]}"#, 4);
+        rules.adopt(&catalog);
+        let may_of = |rules: &Rulebook, user: &str, topic| {
+            may(&rules.account(user).unwrap().policy.unwrap(), topic)
+        };
+        assert!(may_of(&rules, "own", "own") && !may_of(&rules, "own", "app"));
+        assert!(may_of(&rules, "named", "shop") && !may_of(&rules, "named", "app"));
+        assert!(!may_of(&rules, "other", "app"));
+        assert!(may_of(&rules, "app", "app") && !may_of(&rules, "app", "shop"));
+        assert!(may(&rules.device(), "device"));
+        (rules.device, rules.app) = (Some(own.clone()), Some(own));
+        assert!(may(&rules.device(), "own") && !may(&rules.device(), "device"));
+        assert!(may_of(&rules, "app", "own") && !may_of(&rules, "app", "app"));
+    }
+}

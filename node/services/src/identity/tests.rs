@@ -1,0 +1,474 @@
+//! Every door and what is shown at it, with certificates of a real authority and a clock that is told the time.
+
+use std::{
+    net::IpAddr,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use rustls::pki_types::pem::PemObject as _;
+use tempfile::TempDir;
+use umbel_actors::{Refused, ports::BoxFuture};
+use umbel_core::{
+    catalog::{self, Change, Conditions, Decision, Name, Revise, Verb, decide},
+    certificate::{Certificate, CertificateId, Order, Revocations, Status},
+    time::{Tick, Timestamp},
+};
+use umbel_mqtt::{
+    authenticate::{Authenticator, Known, Standing},
+    peer::ListenerId,
+};
+use umbel_pki::{Authority, CLOCK_SKEW, load_certificates};
+
+use super::{
+    settings::{AuthMethod, IdentitySettings, ListenerAuth},
+    *,
+};
+
+const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+fn settings(admission: Admission) -> IdentitySettings {
+    let listeners = [
+        ("own", AuthMethod::Certificate, None),
+        ("fleet", AuthMethod::SharedCertificate, Some("cameras")),
+        ("claimed", AuthMethod::ClientId, None),
+        ("anybody", AuthMethod::Anonymous, None),
+    ];
+    let listeners = listeners.map(|(name, identity, shared)| {
+        let shared = Vec::from_iter(shared.map(str::to_owned));
+        (name.to_owned(), ListenerAuth { identity, shared })
+    });
+    IdentitySettings {
+        listeners: listeners.into(),
+        admission,
+        ..IdentitySettings::default()
+    }
+}
+
+struct Told(AtomicU64);
+
+impl Clock for Told {
+    fn wall(&self) -> Timestamp {
+        Timestamp::from_millis(self.0.load(Ordering::Relaxed))
+    }
+
+    fn tick(&self) -> Tick {
+        Tick::default()
+    }
+}
+
+/// Knows one device.
+struct Listed(&'static str);
+
+impl Registry for Listed {
+    fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(device.as_str() == self.0)))
+    }
+
+    fn certificate<'a>(
+        &'a self,
+        id: &'a CertificateId,
+    ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
+        let known = Certificate {
+            device: DeviceId::parse(self.0).ok(),
+            ..Certificate::unseen(*id, Status::Active)
+        };
+        Box::pin(std::future::ready(Ok(Some(known))))
+    }
+}
+
+struct House {
+    _folder: TempDir,
+    authority: Authority,
+    clock: Arc<Told>,
+    access: AccessControl,
+}
+
+type Chain = Vec<CertificateDer<'static>>;
+
+impl House {
+    fn new(admission: Admission) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = Authority::create(folder.path(), "test", NOW).unwrap();
+
+        let clock = Arc::new(Told(AtomicU64::new(NOW.millis())));
+        let access = AccessControl::new(
+            settings(admission),
+            Arc::clone(&clock) as Arc<dyn Clock>,
+            Arc::new(PasswordChecks::new().unwrap()),
+        );
+        let trusted = load_certificates(&folder.path().join("ca.pem")).unwrap();
+        access.authorities().replace(&trusted, &[]).unwrap();
+        Self {
+            _folder: folder,
+            authority,
+            clock,
+            access,
+        }
+    }
+
+    fn issue(&self, name: &str, at: Timestamp) -> Chain {
+        let name = DeviceId::parse(name).unwrap();
+        let issued = self.authority.issue_device(&name, at).unwrap();
+        vec![CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap()]
+    }
+
+    fn at(&self, now: Timestamp) {
+        self.clock.0.store(now.millis(), Ordering::Relaxed);
+    }
+
+    /// What a client gets; an empty id is left to the server.
+    async fn connect(
+        &self,
+        listener: &str,
+        client: &str,
+        chain: &Chain,
+    ) -> Result<Identity, AuthError> {
+        self.connect_from(HERE, listener, client, chain).await
+    }
+
+    async fn connect_from(
+        &self,
+        address: IpAddr,
+        listener: &str,
+        client: &str,
+        chain: &Chain,
+    ) -> Result<Identity, AuthError> {
+        let is_assigned = client.is_empty();
+        let shown = Credentials {
+            listener: &ListenerId::new(listener),
+            address,
+            certificates: Some(chain),
+            username: None,
+            password: None,
+            client_id: if is_assigned { "auto.1" } else { client },
+            is_assigned,
+        };
+        Authenticator::identify(&self.access, shown).await
+    }
+
+    /// Whether the connection of a lamp may stay.
+    fn stays(&self, chain: &Chain) -> bool {
+        let known = Known {
+            listener: &ListenerId::new("own"),
+            certificates: Some(chain),
+            client: &ClientId::parse("lamp").unwrap(),
+            principal: "id",
+        };
+        !matches!(self.access.judge_again(known), Standing::Over)
+    }
+
+    async fn calls(&self, chain: &Chain) -> bool {
+        let caller = self.access.identify(chain).await;
+        caller.unwrap().is_some()
+    }
+}
+
+fn refusal(judged: Result<Identity, AuthError>) -> String {
+    let error = judged.expect_err("refused");
+    assert_eq!(
+        error.reason(),
+        umbel_mqtt::reason::ReasonCode::NotAuthorized
+    );
+    error.to_string()
+}
+
+#[tokio::test]
+async fn a_certificate_lets_in_while_it_is_good_and_not_a_second_longer_at_any_door() {
+    let house = House::new(Admission::Open);
+    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
+    let end = NOW + Duration::from_hours(24 * 3650);
+    for (now, is_good) in [
+        (NOW, true),
+        (end, true),
+        (end + Duration::from_secs(1), false),
+    ] {
+        house.at(now);
+        assert_eq!(house.calls(&lamp).await, is_good, "data plane");
+        for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
+            let judged = house.connect(listener, client, chain).await;
+            match judged {
+                Ok(identity) => {
+                    assert!(is_good, "{listener}");
+                    assert_eq!(identity.until, Some(end + Duration::from_secs(1)));
+                },
+                Err(error) => {
+                    assert!(
+                        !is_good && error.to_string().contains("expired at"),
+                        "{error}"
+                    );
+                },
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_authority_that_is_not_trusted_any_more_lets_nobody_in() {
+    let house = House::new(Admission::Open);
+    let lamp = house.issue("lamp", NOW);
+    assert!(house.calls(&lamp).await && house.stays(&lamp));
+    let folder = tempfile::tempdir().unwrap();
+    let another = Authority::create(folder.path(), "another", NOW).unwrap();
+    let another = CertificateDer::from_pem_slice(another.certificate().as_bytes()).unwrap();
+    house.access.authorities().replace(&[another], &[]).unwrap();
+    // rustls verified the chain before: the connection is still open.
+    assert!(!house.calls(&lamp).await);
+    let why = refusal(house.connect("own", "lamp", &lamp).await);
+    assert!(why.contains("not trusted any more"), "{why}");
+    assert!(!house.stays(&lamp), "open connections end");
+}
+
+#[tokio::test]
+async fn a_certificate_from_a_clock_that_is_a_little_ahead_is_good() {
+    let house = House::new(Admission::Open);
+    // Certificates begin an hour before they are issued.
+    let begins_after = |span| house.issue("lamp", NOW + Duration::from_hours(1) + span);
+    let soon = begins_after(CLOCK_SKEW);
+    assert!(house.connect("own", "lamp", &soon).await.is_ok());
+    assert!(house.calls(&soon).await);
+    let later = begins_after(CLOCK_SKEW + Duration::from_secs(1));
+    let why = refusal(house.connect("own", "lamp", &later).await);
+    assert!(why.contains("not valid before"), "{why}");
+    assert!(!house.calls(&later).await);
+}
+
+#[tokio::test]
+async fn a_client_without_a_name_of_its_own_gets_the_one_of_its_certificate() {
+    let house = House::new(Admission::Open);
+    let lamp = house.issue("lamp", NOW);
+    let made_up = "genba1c437abce5de2f55ddf4c64db55683";
+    for client in ["lamp", "", made_up] {
+        let identity = house.connect("own", client, &lamp).await.unwrap();
+        assert_eq!(identity.client.as_str(), "lamp");
+        assert!(identity.policy.may_connect(&identity.client));
+    }
+    let why = refusal(house.connect("own", "kettle", &lamp).await);
+    assert!(why.contains("belongs to lamp"), "{why}");
+    // A shared certificate names nobody.
+    let cameras = house.issue("cameras", NOW);
+    let nameless = house.connect("fleet", "", &cameras).await;
+    assert_eq!(nameless.err(), Some(AuthError::ClientId));
+}
+
+#[tokio::test]
+async fn the_data_plane_serves_no_device_that_is_not_listed() {
+    let house = House::new(Admission::Listed);
+    house.access.attach(Arc::new(Listed("lamp")));
+    assert!(house.calls(&house.issue("lamp", NOW)).await);
+    assert!(!house.calls(&house.issue("kettle", NOW)).await);
+}
+
+#[tokio::test]
+async fn who_proves_nothing_comes_from_this_machine_also_behind_a_balancer() {
+    let house = House::new(Admission::Open);
+    for listener in ["claimed", "anybody"] {
+        for (address, is_here) in [
+            ("127.0.0.1", true),
+            ("127.9.9.9", true),
+            ("::1", true),
+            ("::ffff:127.0.0.1", true),
+            ("203.0.113.5", false),
+            ("10.0.0.1", false),
+            ("2001:db8::1", false),
+            ("0.0.0.0", false),
+        ] {
+            let (address, nothing) = (address.parse().unwrap(), Vec::new());
+            let judged = house.connect_from(address, listener, "lamp", &nothing);
+            assert_eq!(judged.await.is_ok(), is_here, "{address} at {listener}");
+        }
+    }
+}
+
+/// A list that a test writes.
+#[derive(Default)]
+struct Shelf(parking_lot::RwLock<Revocations>);
+
+impl RevocationList for Shelf {
+    fn look(&self, look: &mut dyn FnMut(&Revocations)) {
+        look(&self.0.read());
+    }
+}
+
+#[tokio::test]
+async fn what_is_revoked_lets_nobody_in_at_any_door_though_it_is_valid() {
+    let house = House::new(Admission::Open);
+    let list = Arc::new(Shelf::default());
+    house
+        .access
+        .refuse(Arc::clone(&list) as Arc<dyn RevocationList>);
+    let (lamp, spare) = (house.issue("lamp", NOW), house.issue("lamp", NOW));
+    let cameras = house.issue("cameras", NOW);
+    assert!(house.calls(&lamp).await && house.stays(&lamp));
+    for chain in [&lamp, &cameras] {
+        let id = Bearer::of(&chain[0]).unwrap().certificate_id;
+        assert!(!house.access.has_revoked(&id));
+        let (id, until) = (id.parse().unwrap(), NOW);
+        list.0.write().obey(Order::Refuse { id, until });
+        assert!(house.access.has_revoked(&id.to_string()));
+    }
+    assert!(!house.calls(&lamp).await && !house.stays(&lamp));
+    for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
+        let why = refusal(house.connect(listener, client, chain).await);
+        assert!(why.contains("revoked or inactive"), "{why}");
+    }
+    // Another certificate of the same device is none the worse.
+    assert!(house.connect("own", "lamp", &spare).await.is_ok());
+    assert!(house.calls(&spare).await && house.stays(&spare));
+}
+
+#[tokio::test]
+async fn a_stolen_device_is_refused_with_all_it_had_and_let_in_with_what_it_gets() {
+    let house = House::new(Admission::Open);
+    let list = Arc::new(Shelf::default());
+    house
+        .access
+        .refuse(Arc::clone(&list) as Arc<dyn RevocationList>);
+    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
+    for device in ["lamp", "cam-1"] {
+        list.0.write().obey(Order::RefuseDevice {
+            device: DeviceId::parse(device).unwrap(),
+            made_before: NOW + Duration::from_secs(1),
+            until: NOW + Duration::from_hours(24),
+        });
+    }
+    let why = refusal(house.connect("own", "lamp", &lamp).await);
+    assert!(why.contains("issued before"), "{why}");
+    assert!(!house.calls(&lamp).await && !house.stays(&lamp));
+    assert!(house.connect("fleet", "cam-1", &cameras).await.is_err());
+    assert!(house.connect("fleet", "cam-2", &cameras).await.is_ok());
+    let renewed = house.issue("lamp", NOW + Duration::from_secs(1));
+    assert!(house.connect("own", "lamp", &renewed).await.is_ok());
+    house.at(NOW + Duration::from_hours(24));
+    assert!(house.connect("own", "lamp", &lamp).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_certificate_that_names_no_device_is_whose_somebody_said() {
+    let house = House::new(Admission::Open);
+    let name = "lamp.example.com".to_owned();
+    let nameless = house.authority.issue_server(&[name], NOW).unwrap();
+    let chain = vec![CertificateDer::from_pem_slice(nameless.certificate.as_bytes()).unwrap()];
+    house.access.attach(Arc::new(Listed("lamp")));
+    assert!(house.connect("own", "lamp", &chain).await.is_ok());
+    let why = refusal(house.connect("own", "kettle", &chain).await);
+    assert!(why.contains("belongs to lamp"), "{why}");
+}
+
+/// Says what a certificate has, and counts who asks.
+#[derive(Default)]
+struct Rows {
+    policies: Vec<Name>,
+    asked: AtomicU64,
+}
+
+impl Registry for Rows {
+    fn is_listed<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(true)))
+    }
+
+    fn certificate<'a>(
+        &'a self,
+        id: &'a CertificateId,
+    ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
+        self.asked.fetch_add(1, Ordering::Relaxed);
+        let known = Certificate {
+            policies: self.policies.clone(),
+            revision: 1,
+            ..Certificate::unseen(*id, Status::Active)
+        };
+        Box::pin(std::future::ready(Ok(Some(known))))
+    }
+}
+
+/// A catalog with policies that allow to publish to topics of their names.
+fn policies(names: &[&str], is_attached: bool) -> Catalog {
+    let mut catalog = Catalog::default();
+    for (revision, text) in (1_u64..).zip(names) {
+        let name = Name::parse(text).unwrap();
+        let document = format!(
+            r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":"iot:Publish","Resource":"topic/{text}"}}]}}"#
+        );
+        for verb in [Verb::Create(document), Verb::Revise(Revise::Attach)] {
+            if verb == Verb::Revise(Revise::Attach) && !is_attached {
+                continue;
+            }
+            let change = Change {
+                kind: catalog::Kind::Policy,
+                name: name.clone(),
+                verb,
+                conditions: Conditions::default(),
+                by: "test".to_owned(),
+            };
+            let decided = decide(
+                &catalog,
+                &change,
+                revision * 2 + u64::from(is_attached),
+                NOW,
+            );
+            if let Decision::Put(made) = decided.unwrap() {
+                catalog.put(change.kind, &name, Some(made));
+            }
+        }
+    }
+    catalog
+}
+
+#[tokio::test]
+async fn a_certificate_with_policies_may_do_what_they_allow_together_at_every_door() {
+    let house = House::new(Admission::Open);
+    let rows = Arc::new(Rows {
+        policies: ["a", "b", "gone"]
+            .map(|name| Name::parse(name).unwrap())
+            .to_vec(),
+        ..Rows::default()
+    });
+    house.access.attach(Arc::clone(&rows) as Arc<dyn Registry>);
+    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
+    let own = "umbel/devices/lamp/x";
+    let may = |policy: &umbel_core::policy::Compiled| {
+        [own, "a", "b", "c"].map(|topic| policy.may_publish(topic, false))
+    };
+    house.access.adopt(&policies(&["a", "b", "c"], false));
+    let before = house.connect("own", "lamp", &lamp).await.unwrap();
+    assert_eq!(may(&before.policy), [true, false, false, false]);
+    assert!(house.calls(&lamp).await);
+    assert_eq!(rows.asked.load(Ordering::Relaxed), 0, "nobody can have any");
+
+    house.access.adopt(&policies(&["a", "b", "c"], true));
+    let both = [false, true, true, false];
+    for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
+        let identity = house.connect(listener, client, chain).await.unwrap();
+        assert_eq!(may(&identity.policy), both, "{listener}");
+    }
+    let caller = house.access.identify(&lamp).await;
+    assert_eq!(may(&caller.unwrap().unwrap().policy), both);
+
+    // Another node says that it has another one now: who is connected hears of it, and who calls.
+    let principal = Bearer::of(&lamp[0]).unwrap().certificate_id;
+    assert!(!house.access.has_new_rules(&principal));
+    house.access.hear(Attachment {
+        id: principal.parse().unwrap(),
+        revision: 2,
+        changed_at: NOW,
+        policies: vec![Name::parse("c").unwrap()],
+    });
+    assert!(
+        house.access.has_new_rules(&principal),
+        "also who connects now"
+    );
+    let known = Known {
+        listener: &ListenerId::new("own"),
+        certificates: Some(&lamp),
+        client: &ClientId::parse("lamp").unwrap(),
+        principal: &principal,
+    };
+    let Standing::Under(policy) = house.access.judge_again(known) else {
+        panic!("it may stay");
+    };
+    let caller = house.access.identify(&lamp).await;
+    for policy in [policy, caller.unwrap().unwrap().policy] {
+        assert_eq!(may(&policy), [false, false, false, true]);
+    }
+}
