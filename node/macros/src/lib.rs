@@ -81,9 +81,9 @@ pub fn derive_from_query(item: proc_macro::TokenStream) -> proc_macro::TokenStre
     let fields = fields.iter().filter_map(|field| field.ident.as_ref());
     let names = fields.clone().map(|field| field.unraw().to_string());
     quote! {
-        impl crate::api::query::FromQuery for #ident {
-            fn from_query(parameters: &crate::api::query::Parameters) -> crate::api::query::Parsed<Self> {
-                Ok(Self { #(#fields: crate::api::query::QueryValue::parse(parameters, #names)?),* })
+        impl crate::api::input::FromQuery for #ident {
+            fn from_query(parameters: &crate::api::input::Parameters) -> Result<Self, crate::problem::Problem> {
+                Ok(Self { #(#fields: crate::api::input::QueryValue::parse(parameters, #names)?),* })
             }
         }
     }

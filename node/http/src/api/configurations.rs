@@ -62,13 +62,12 @@ pub(crate) struct DeviceConfiguration {
 }
 
 /// Parameters of a configuration request.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `get` reads")]
 pub(super) struct Having {
     /// The device's current `config_version`. Sending it reports that the device runs this version.
-    #[param(required = false, example = "v2.3")]
-    version: String,
+    #[param(example = "v2.3")]
+    version: Option<String>,
     /// Whether to include the origin of each value and the reported configuration.
     #[param(required = false, default = false)]
     origin: bool,
@@ -97,13 +96,14 @@ pub(super) async fn get(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["version", "origin"], &[])?;
-    let is_explained = parameters.flag("origin")?;
+    parameters.reject_repeats()?;
+    let query: Having = parameters.parse()?;
+    let is_explained = query.origin;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let (held, wanted) = settled(&context.services, &id, &device).await?;
     let told = held.desired.get(VERSION).and_then(Value::text);
-    if let Some(has) = parameters.one("version").filter(|has| !has.is_empty()) {
+    if let Some(has) = query.version.as_deref().filter(|has| !has.is_empty()) {
         // The `+` of a mark that was sent back as it is.
         let has = &has.replace(' ', "+");
         if may_report(&asker) {

@@ -108,27 +108,24 @@ pub(super) struct Only {
 }
 
 /// The consistency of a read.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Consistency {
     /// With `stale`, any replica can respond, even if it might be out of date. By default, the shard owner responds, and only
     /// while no other node can be the owner.
-    #[param(required = false, pattern = "^(linearizable|stale)$")]
-    consistency: String,
+    #[param(pattern = "^(linearizable|stale)$")]
+    consistency: Option<String>,
 }
 
 /// Pagination parameters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(super) struct Paging {
     /// Maximum number of items to return.
-    #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
-    limit: u16,
+    #[param(value_type = u16, minimum = 1, maximum = 1000, default = 100, required = false)]
+    limit: Option<String>,
     /// The `next` value of the previous page, unchanged.
-    #[param(required = false)]
-    cursor: String,
+    cursor: Option<String>,
 }
 
 /// Variable segments of a path.
@@ -187,6 +184,22 @@ impl<S: Send + Sync> FromRequestParts<S> for Parameters {
 }
 
 impl Parameters {
+    /// Parses the parameters that `T` declares, and ignores the others.
+    pub(super) fn parse<T: FromQuery>(&self) -> Result<T, Problem> {
+        T::from_query(self)
+    }
+
+    /// Rejects a parameter that occurs twice. The router has already rejected those that the route does not declare.
+    pub(super) fn reject_repeats(&self) -> Result<(), Problem> {
+        self.reject_repeats_except(&[])
+    }
+
+    pub(super) fn reject_repeats_except(&self, repeatable: &[&str]) -> Result<(), Problem> {
+        let names = self.pairs.iter().map(|(name, _)| name.as_str());
+        let single: Vec<_> = names.filter(|name| !repeatable.contains(name)).collect();
+        self.only(&single, repeatable)
+    }
+
     /// Refuses what is not in `single` or `repeated`, and a `single` one given twice.
     pub(super) fn only(&self, single: &[&str], repeated: &[&str]) -> Result<(), Problem> {
         for (index, (name, _)) in self.pairs.iter().enumerate() {
@@ -261,8 +274,8 @@ impl Parameters {
 
     /// Whether a read may be answered by any copy; the only parameter there is.
     pub(super) fn may_be_stale(&self) -> Result<bool, Problem> {
-        self.only(&["consistency"], &[])?;
-        match self.one("consistency") {
+        self.reject_repeats()?;
+        match self.parse::<Consistency>()?.consistency.as_deref() {
             None | Some("linearizable") => Ok(false),
             Some("stale") => Ok(true),
             Some(_) => Err(Problem::invalid(
@@ -275,16 +288,7 @@ impl Parameters {
 
     /// How many entries to answer.
     pub(super) fn limit(&self) -> Result<usize, Problem> {
-        let Some(text) = self.one("limit") else {
-            return Ok(PAGE_DEFAULT);
-        };
-        text.parse()
-            .ok()
-            .filter(|limit| (1..=PAGE_MAX).contains(limit))
-            .ok_or_else(|| {
-                let detail = format!("limit must be a number from 1 to {PAGE_MAX}");
-                Problem::invalid("query:limit", "out-of-range", detail)
-            })
+        page_size(self.parse::<Paging>()?.limit.as_deref())
     }
 
     /// The key to go on after.
@@ -292,10 +296,10 @@ impl Parameters {
         &self,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, Problem> {
-        let Some(text) = self.one("cursor") else {
+        let Some(text) = self.parse::<Paging>()?.cursor else {
             return Ok(None);
         };
-        let key = cursor::decode(text).and_then(|key| parse(&key));
+        let key = cursor::decode(&text).and_then(|key| parse(&key));
         key.map(Some).ok_or_else(|| {
             Problem::invalid(
                 "query:cursor",
@@ -336,5 +340,58 @@ impl FromRequestParts<super::Context> for Scope {
     async fn from_request_parts(parts: &mut Parts, _: &super::Context) -> Result<Self, Problem> {
         let scope = parts.extensions.get::<Self>().cloned();
         scope.ok_or_else(|| Problem::new(Kind::Internal))
+    }
+}
+
+/// Parses the parameter `limit`.
+pub(super) fn page_size(limit: Option<&str>) -> Result<usize, Problem> {
+    let Some(text) = limit else {
+        return Ok(PAGE_DEFAULT);
+    };
+    text.parse()
+        .ok()
+        .filter(|limit| (1..=PAGE_MAX).contains(limit))
+        .ok_or_else(|| {
+            let detail = format!("limit must be a number from 1 to {PAGE_MAX}");
+            Problem::invalid("query:limit", "out-of-range", detail)
+        })
+}
+
+/// A group of query parameters. Derive it together with `IntoParams`, so that one struct parses and documents them.
+pub(super) trait FromQuery: Sized {
+    fn from_query(parameters: &Parameters) -> Result<Self, Problem>;
+}
+
+/// The type of a field of a [`FromQuery`] struct.
+pub(super) trait QueryValue: Sized {
+    fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem>;
+}
+
+/// An optional parameter of 1 to [`FACT_FILTER_MAX`] characters.
+pub(super) struct TextFilter {
+    pub(super) text: Option<String>,
+}
+
+impl QueryValue for TextFilter {
+    fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem> {
+        parameters.text(name).map(|text| Self { text })
+    }
+}
+
+impl QueryValue for bool {
+    fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem> {
+        parameters.flag(name)
+    }
+}
+
+impl QueryValue for Option<String> {
+    fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem> {
+        Ok(parameters.one(name).map(str::to_owned))
+    }
+}
+
+impl QueryValue for Vec<String> {
+    fn parse(parameters: &Parameters, name: &str) -> Result<Self, Problem> {
+        Ok(parameters.all(name).map(str::to_owned).collect())
     }
 }

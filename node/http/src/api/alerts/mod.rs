@@ -60,33 +60,30 @@ struct AlertPath {
 }
 
 /// Alert filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `list` reads")]
 struct WhichAlerts {
     /// Only alerts in this state. `open` matches every state except `resolved`.
     #[param(
-        required = false,
         default = "all",
         pattern = "^(all|open|pending|firing|acknowledged|silenced|resolved)$"
     )]
-    state: String,
+    state: Option<String>,
     /// Only alerts of this rule.
-    #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
-    rule: String,
+    #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    rule: Option<String>,
 }
 
 /// Delivery filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `deliveries` reads")]
 struct WhichDeliveries {
     /// Only deliveries through this channel.
-    #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
-    channel: String,
+    #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    channel: Option<String>,
     /// Only deliveries about this alert.
-    #[param(required = false)]
-    alert: u64,
+    #[param(value_type = u64, required = false)]
+    alert: Option<String>,
 }
 
 /// List alerts.
@@ -110,10 +107,11 @@ async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["state", "rule", "limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
+    let query: WhichAlerts = parameters.parse()?;
     let listing = Listing {
-        states: states(parameters.one("state").unwrap_or("all"))?,
-        ..paged(&parameters, "rule", &scope)?
+        states: states(query.state.as_deref().unwrap_or("all"))?,
+        ..paged(&parameters, ("rule", query.rule.as_deref()), &scope)?
     };
     let limit = parameters.limit()?;
     let mut page = context
@@ -335,10 +333,11 @@ async fn deliveries(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["channel", "alert", "limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     // The description says `int64`.
     let number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
-    let alert = parameters.one("alert").map(|text| number(text).ok_or(()));
+    let query: WhichDeliveries = parameters.parse()?;
+    let alert = query.alert.as_deref().map(|text| number(text).ok_or(()));
     let listing = Listing {
         alert: alert.transpose().map_err(|()| {
             Problem::invalid(
@@ -347,7 +346,7 @@ async fn deliveries(
                 "`alert` must be the number of an alert",
             )
         })?,
-        ..paged(&parameters, "channel", &scope)?
+        ..paged(&parameters, ("channel", query.channel.as_deref()), &scope)?
     };
     let limit = parameters.limit()?;
     let mut page = context
@@ -405,8 +404,12 @@ fn states(word: &str) -> Result<Vec<alert::State>, Problem> {
 }
 
 /// A page and one more, which tells whether there is a next, of what `parameter` names.
-fn paged(parameters: &Parameters, parameter: &str, scope: &Scope) -> Result<Listing, Problem> {
-    let name = parameters.one(parameter).map(Name::parse).transpose();
+fn paged(
+    parameters: &Parameters,
+    (parameter, value): (&str, Option<&str>),
+    scope: &Scope,
+) -> Result<Listing, Problem> {
+    let name = value.map(Name::parse).transpose();
     let wrong = |error: umbel_core::catalog::NameError| {
         Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
     };

@@ -29,7 +29,7 @@ use umbel_services::{
 use self::model::{AuditEntries, AuditEntry};
 use super::{
     Context,
-    input::{Paging, Parameters},
+    input::{Paging, Parameters, TextFilter},
     openapi::problems::Always,
     routes::{Route, routes},
 };
@@ -45,28 +45,27 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Audit log filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `filter` reads")]
 pub(super) struct Which {
     /// Only entries by this actor: a user, `token:…` or `local`.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    by: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    by: TextFilter,
     /// Only entries about this kind of object: `device`, `shadow`, `client`, `node` or a resource kind.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    kind: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    kind: TextFilter,
     /// Only entries about an object with this name.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    name: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    name: TextFilter,
     /// Only entries about this device or an object that belongs to it.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    device: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    device: TextFilter,
     /// Only entries at or after this time.
     #[param(required = false, value_type = Moment)]
-    since: String,
+    since: Option<String>,
     /// Only entries before this time.
     #[param(required = false, value_type = Moment)]
-    until: String,
+    until: Option<String>,
 }
 
 /// List audit log entries.
@@ -143,12 +142,9 @@ pub(super) fn numbers(shards: &[ShardId]) -> Vec<u16> {
 }
 
 pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
-    let single = [
-        "by", "kind", "name", "device", "since", "until", "limit", "cursor",
-    ];
-    parameters.only(&single, &[])?;
-    let time = |name: &str| -> Result<Option<Timestamp>, Problem> {
-        let Some(text) = parameters.one(name) else {
+    parameters.reject_repeats()?;
+    let time = |name: &str, value: Option<&str>| -> Result<Option<Timestamp>, Problem> {
+        let Some(text) = value else {
             return Ok(None);
         };
         let time = Moment::parse(text).map(|Moment(at)| Some(at));
@@ -157,13 +153,14 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     };
+    let query: Which = parameters.parse()?;
     Ok(Filter {
-        by: parameters.text("by")?,
-        kind: parameters.text("kind")?.map(|word| singular(&word)),
-        name: parameters.text("name")?,
-        device: parameters.text("device")?,
-        since: time("since")?,
-        until: time("until")?,
+        by: query.by.text,
+        kind: query.kind.text.map(|word| singular(&word)),
+        name: query.name.text,
+        device: query.device.text,
+        since: time("since", query.since.as_deref())?,
+        until: time("until", query.until.as_deref())?,
         verbs: Vec::new(),
     })
 }

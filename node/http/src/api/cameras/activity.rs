@@ -73,31 +73,25 @@ struct CameraEvent {
     recording_url: Option<String>,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Wanted {
     /// Only events of this camera. An empty value matches all cameras.
-    #[param(required = false)]
-    camera_id: String,
+    camera_id: Option<String>,
     /// Only events with this ID.
-    #[param(required = false)]
-    event_id: String,
+    event_id: Option<String>,
     /// Only events of exactly this type.
-    #[param(required = false)]
-    activity_type: String,
+    activity_type: Option<String>,
     /// Only events at or after this time.
-    #[param(required = false)]
-    from: String,
+    from: Option<String>,
     /// Only events before this time.
-    #[param(required = false)]
-    to: String,
+    to: Option<String>,
     /// Maximum number of events to return.
-    #[param(minimum = 1, maximum = 1000, default = 50, required = false)]
-    limit: u16,
+    #[param(value_type = u16, minimum = 1, maximum = 1000, default = 50, required = false)]
+    limit: Option<String>,
     /// The cursor from the `Link` header of the previous page.
-    #[param(required = false)]
-    cursor: String,
+    #[expect(dead_code, reason = "`Parameters::after` parses it")]
+    cursor: Option<String>,
 }
 
 /// List camera events.
@@ -121,19 +115,8 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let single = [
-        "camera_id",
-        "event_id",
-        "activity_type",
-        "from",
-        "to",
-        "limit",
-        "cursor",
-    ];
-    parameters.only(&single, &[])?;
-    let (services, said) = (&context.services, |name| {
-        parameters.one(name).filter(|text| !text.is_empty())
-    });
+    parameters.reject_repeats()?;
+    let services = &context.services;
     let invalid = |name: &str| {
         Problem::invalid(
             format!("query:{name}"),
@@ -141,23 +124,43 @@ pub(super) async fn list(
             format!("`{name}` is not a valid ID"),
         )
     };
+    let query: Wanted = parameters.parse()?;
     let filter = Filter {
-        device: said("camera_id")
+        device: query
+            .camera_id
+            .as_deref()
+            .filter(|text| !text.is_empty())
             .map(super::id)
             .transpose()
             .map_err(|_no_id| invalid("camera_id"))?,
-        id: said("event_id")
+        id: query
+            .event_id
+            .as_deref()
+            .filter(|text| !text.is_empty())
             .map(EventId::parse)
             .transpose()
             .map_err(|_no_id| invalid("event_id"))?,
-        kind: said("activity_type").map(str::to_owned),
-        since: time(&parameters, "from", services.clock.wall())?,
-        until: time(&parameters, "to", services.clock.wall())?,
+        kind: query
+            .activity_type
+            .as_deref()
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned),
+        since: time(
+            &parameters,
+            ("from", query.from.as_deref()),
+            services.clock.wall(),
+        )?,
+        until: time(
+            &parameters,
+            ("to", query.to.as_deref()),
+            services.clock.wall(),
+        )?,
         devices: super::cameras(&scope).query,
         person: None,
     };
-    let limit = parameters
-        .one("limit")
+    let limit = query
+        .limit
+        .as_deref()
         .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
     let before = parameters.after(|key| key.parse().ok())?;
     let page = services

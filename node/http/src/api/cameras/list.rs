@@ -74,7 +74,7 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let after = parameters.after(|key| DeviceId::parse(key).ok())?;
     let limit = parameters
         .one("limit")

@@ -43,13 +43,11 @@ pub(super) struct SegmentPath {
     segment: String,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Whose {
     /// The camera ID. Default: the first camera that used this event ID.
-    #[param(required = false)]
-    camera_id: String,
+    camera_id: Option<String>,
 }
 
 /// The path of something of an event.
@@ -80,14 +78,15 @@ async fn find(
     id: &str,
     (has, what): Need,
 ) -> Result<Event, Problem> {
-    parameters.only(&["camera_id"], &[])?;
+    parameters.reject_repeats()?;
     let missing = || Problem::not_found(what, &shown(id));
     let id = EventId::parse(id).map_err(|_no_id| missing())?;
     let (store, devices) = (
         context.services.fleet.event_store()?,
         super::cameras(scope).query,
     );
-    let found = if let Some(camera) = parameters.one("camera_id") {
+    let query: Whose = parameters.parse()?;
+    let found = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
             device: Some(super::id(camera)?),
             id: Some(id),
@@ -165,8 +164,10 @@ pub(super) async fn playlist(
 ) -> Result<Response, Problem> {
     let id = event.strip_suffix(PLAYLIST).unwrap_or(&event);
     let event = find(&context, &scope, &parameters, id, RECORDING).await?;
-    let whose = parameters
-        .one("camera_id")
+    let query: Whose = parameters.parse()?;
+    let whose = query
+        .camera_id
+        .as_deref()
         .map(|_| format!("?camera_id={}", event.device));
     let (whose, known) = (whose.unwrap_or_default(), &event.known);
     let key = known

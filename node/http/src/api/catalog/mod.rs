@@ -75,9 +75,8 @@ pub(super) struct ResourcePath {
 }
 
 /// The dry-run option.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Trying {
     /// Return the response without changing anything.
     #[param(required = false, default = false)]
@@ -85,9 +84,8 @@ struct Trying {
 }
 
 /// Whether a deletion ignores dependents.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Forcing {
     /// Delete the resource even if resources, devices or certificates depend on it.
     #[param(required = false, default = false)]
@@ -324,7 +322,7 @@ async fn delete(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let conditions = conditions(&headers)?;
-    if parameters.flag("force")? {
+    if parameters.parse::<Forcing>()?.force {
         let wish = asked.wish(name, Verb::Delete, conditions.forced());
         return wish.carry_out(&context).await;
     }

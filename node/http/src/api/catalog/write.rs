@@ -59,7 +59,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Asked {
             rights,
             is_trial: Parameters::from_request_parts(parts, state)
                 .await?
-                .flag("dry_run")?,
+                .parse::<super::Trying>()?
+                .dry_run,
         })
     }
 }

@@ -29,13 +29,12 @@ pub(crate) struct AuthorityPath {
 }
 
 /// The encoding of a CRL.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `get` reads")]
 struct Form {
     /// `der` or `pem`. Default: `der`.
-    #[param(required = false, pattern = "^(der|pem)$")]
-    format: String,
+    #[param(pattern = "^(der|pem)$")]
+    format: Option<String>,
 }
 
 /// Get the certificate revocation list (CRL) of a CA.
@@ -58,8 +57,9 @@ pub(crate) async fn get(
     Segments(AuthorityPath { name }): Segments<AuthorityPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["format"], &[])?;
-    let is_pem = match parameters.one("format") {
+    parameters.reject_repeats()?;
+    let query: Form = parameters.parse()?;
+    let is_pem = match query.format.as_deref() {
         None | Some("der") => false,
         Some("pem") => true,
         Some(_) => {

@@ -42,7 +42,7 @@ pub(crate) async fn list(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let filter = Filter {
         device: Some(id),
         ..Filter::default()

@@ -82,28 +82,27 @@ impl CertificatePath {
 }
 
 /// Certificate filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `filter` reads")]
 struct Which {
     /// Only certificates with this status. Can be repeated.
     #[param(required = false, value_type = Vec<String>, style = Form, explode)]
     status: Vec<String>,
     /// Only certificates of this device.
-    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
-    device: String,
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: Option<String>,
     /// Only certificates signed by the CA with this certificate ID.
-    #[param(required = false, pattern = "^[0-9a-fA-F]{64}$")]
-    issuer: String,
+    #[param(pattern = "^[0-9a-fA-F]{64}$")]
+    issuer: Option<String>,
     /// Only certificates that expire at or after this time.
     #[param(required = false, value_type = Moment)]
-    ends_from: String,
+    ends_from: Option<String>,
     /// Only certificates that expire before this time.
     #[param(required = false, value_type = Moment)]
-    ends_before: String,
+    ends_before: Option<String>,
     /// Only certificates with this policy attached.
-    #[param(required = false, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
-    policy: String,
+    #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    policy: Option<String>,
 }
 
 /// List registered certificates.
@@ -128,7 +127,7 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = filter(&parameters, &["limit", "cursor"])?;
+    let filter = filter(&parameters)?;
     let after = parameters.after(|key| key.parse().ok())?;
     let certificates = &context.services.certificates;
     let page = certificates
@@ -161,10 +160,7 @@ pub(super) async fn expiry(
         let detail = "this count covers the whole fleet, but you have a device scope: list the certificates of your devices instead";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let ends = context
-        .services
-        .certificates
-        .ends(filter(&parameters, &[])?);
+    let ends = context.services.certificates.ends(filter(&parameters)?);
     let ends = ends.await?.into_iter();
     let months = ends
         .map(|(month, count)| (month.to_string(), count))
@@ -437,22 +433,21 @@ pub(super) async fn known(
         .ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
 }
 
-fn filter(parameters: &Parameters, others: &[&str]) -> Result<Filter, Problem> {
-    let known = ["device", "issuer", "ends_from", "ends_before", "policy"];
-    let single = [&known[..], others].concat();
-    parameters.only(&single, &["status"])?;
+fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
+    parameters.reject_repeats_except(&["status"])?;
     let malformed = |name: &str, why: &dyn std::fmt::Display| {
         Problem::invalid(format!("query:{name}"), "malformed", why.to_string())
     };
-    let statuses = parameters.all("status").map(|word| {
+    let query: Which = parameters.parse()?;
+    let statuses = query.status.iter().map(|word| {
         let status = word.parse::<Status>();
         status.map_err(|why| malformed("status", &why))
     });
-    let device = parameters.one("device").map(DeviceId::parse).transpose();
-    let issuer = parameters.one("issuer").map(str::parse).transpose();
-    let policy = parameters.one("policy").map(Name::parse).transpose();
-    let time = |name: &str| {
-        let time = parameters.one(name).map(|text| {
+    let device = query.device.as_deref().map(DeviceId::parse).transpose();
+    let issuer = query.issuer.as_deref().map(str::parse).transpose();
+    let policy = query.policy.as_deref().map(Name::parse).transpose();
+    let time = |name: &str, value: Option<&str>| {
+        let time = value.map(|text| {
             let time = Moment::parse(text).map(|Moment(at)| at);
             time.ok_or_else(|| malformed(name, &"must be a time like 2026-11-20T17:14:33Z"))
         });
@@ -464,8 +459,8 @@ fn filter(parameters: &Parameters, others: &[&str]) -> Result<Filter, Problem> {
         issuer: issuer.map_err(|why: umbel_core::certificate::CertificateIdError| {
             malformed("issuer", &why)
         })?,
-        ends_from: time("ends_from")?,
-        ends_before: time("ends_before")?,
+        ends_from: time("ends_from", query.ends_from.as_deref())?,
+        ends_before: time("ends_before", query.ends_before.as_deref())?,
         policy: policy.map_err(|why| malformed("policy", &why))?,
     })
 }

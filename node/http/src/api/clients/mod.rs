@@ -56,7 +56,7 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["prefix", "limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let after = parameters.after(|key| ClientId::parse(key).ok())?;
     let (services, limit) = (&context.services, parameters.limit()?);
     let prefix = parameters.text("prefix")?.unwrap_or_default();
@@ -183,7 +183,7 @@ pub(super) async fn kick(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let id = path.client(CLIENT)?;
-    parameters.only(&["clean_session", "prevent_will"], &[])?;
+    parameters.reject_repeats()?;
     let how = Kick {
         clean_session: parameters.flag("clean_session")?,
         prevent_will: parameters.flag("prevent_will")?,

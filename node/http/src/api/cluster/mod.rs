@@ -25,7 +25,7 @@ use utoipa::ToSchema;
 use super::{
     Context,
     body::Shape,
-    input::{Parameters, Segments},
+    input::Segments,
     openapi::problems::{Always, OnChange},
     routes::{Route, routes},
 };
@@ -385,11 +385,7 @@ pub(super) async fn set_replace_after(
         Always
     )
 )]
-pub(super) async fn backup(
-    State(context): State<Context>,
-    parameters: Parameters,
-) -> Result<Response, Problem> {
-    parameters.only(&[], &[])?;
+pub(super) async fn backup(State(context): State<Context>) -> Result<Response, Problem> {
     saved(&context, None).await
 }
 

@@ -26,7 +26,7 @@ pub(crate) async fn get(
     parameters: Parameters,
 ) -> Result<Json<ClusterUsage>, Problem> {
     scope.require_whole("message rates")?;
-    parameters.only(&["limit"], &[])?;
+    parameters.reject_repeats()?;
     let limit = parameters
         .one("limit")
         .map_or(Ok(usize::MAX), |_| parameters.limit())?;

@@ -22,16 +22,12 @@ use crate::{
 /// A part of the answer is sent when it has so many.
 const PART_BYTES: usize = 64 << 10;
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `export` reads")]
 struct Which {
     /// Export only this table, as CSV.
-    #[param(
-        required = false,
-        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
-    )]
-    csv: String,
+    #[param(pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$")]
+    csv: Option<String>,
 }
 
 /// Export controller metadata.
@@ -54,9 +50,11 @@ struct Which {
     )
 )]
 pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Response, Problem> {
-    parameters.only(&["csv"], &[])?;
-    let only = parameters
-        .one("csv")
+    parameters.reject_repeats()?;
+    let query: Which = parameters.parse()?;
+    let only = query
+        .csv
+        .as_deref()
         .map(|name| table("query:csv", name))
         .transpose()?;
     let mut export = Export {

@@ -36,19 +36,15 @@ const BYTES_MAX: usize = 8 << 20;
 /// Imports that are in memory as rows, which take many times the room of their text.
 static AT_ONCE: Semaphore = Semaphore::const_new(2);
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `import` reads")]
 struct How {
     /// Validate and count the rows without changing anything.
     #[param(required = false)]
     dry_run: bool,
     /// The table of a CSV file, if its columns do not identify it.
-    #[param(
-        required = false,
-        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
-    )]
-    table: String,
+    #[param(pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$")]
+    table: Option<String>,
 }
 
 /// The result of an import or its dry run.
@@ -100,10 +96,12 @@ pub(super) async fn import(
     headers: HeaderMap,
     body: Body,
 ) -> Result<(Extension<Change>, Json<MetadataImported>), Problem> {
-    parameters.only(&["dry_run", "table"], &[])?;
-    let dry_run = parameters.flag("dry_run")?;
-    let named = parameters
-        .one("table")
+    parameters.reject_repeats()?;
+    let query: How = parameters.parse()?;
+    let dry_run = query.dry_run;
+    let named = query
+        .table
+        .as_deref()
         .map(|name| table("query:table", name));
     let name = named.transpose()?.map_or("the body", |table| table.name());
     let _turn = AT_ONCE.acquire().await;

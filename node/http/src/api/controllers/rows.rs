@@ -96,7 +96,7 @@ pub(super) async fn list(
     Segments(path): Segments<TablePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let (table, limit) = (table("path:table", &path.table)?, parameters.limit()?);
     let after = parameters.after(|id| id.parse().ok().filter(|id| *id >= 0))?;
     let mut scan = tables.store.scan(table, after);

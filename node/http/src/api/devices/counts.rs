@@ -70,7 +70,7 @@ pub(crate) async fn count(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = scope.narrow(filter(&parameters, &[], &context.services.catalog)?);
+    let filter = scope.narrow(filter(&parameters, &context.services.catalog)?);
     let counted = known(context.services.devices.tally(filter, None).await?)?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
@@ -93,7 +93,7 @@ pub(crate) async fn counts(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(filter(&parameters, &["by", "limit"], catalog)?);
+    let filter = scope.narrow(filter(&parameters, catalog)?);
     let by = parameters.one("by").unwrap_or_default();
     catalog
         .countable(by)

@@ -13,55 +13,53 @@ use utoipa::openapi::{Array, ArrayBuilder, ObjectBuilder, schema::Type};
 
 use super::super::input::Parameters;
 use crate::{
+    api::input::TextFilter,
     limits::{TAG_FILTER_MAX, TAG_FILTERS_MAX},
     problem::Problem,
 };
 
 /// Device filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `filter` reads")]
 pub(crate) struct Which {
     /// Only devices in one of these states.
-    #[param(required = false)]
-    state: Vec<State>,
+    #[param(value_type = Vec<State>, required = false)]
+    state: Vec<String>,
     /// Only devices of this type.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    r#type: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    r#type: TextFilter,
     /// Only devices at this site.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    site: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    site: TextFilter,
     /// Only devices in this region.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    region: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    region: TextFilter,
     /// Only devices that have all of these tags, each given as `name=value`.
     #[param(required = false, schema_with = tags)]
     tag: Vec<String>,
     /// Only devices within a radius in kilometres of a position: `LAT,LNG,KM`.
-    #[param(required = false, example = "52.52,13.405,2.5")]
-    near: String,
+    #[param(example = "52.52,13.405,2.5")]
+    near: Option<String>,
     /// Only devices within a bounding box: `WEST,SOUTH,EAST,NORTH`.
-    #[param(required = false, example = "13.0,52.3,13.8,52.7")]
-    bbox: String,
+    #[param(example = "13.0,52.3,13.8,52.7")]
+    bbox: Option<String>,
     /// Only devices that contain each of these words in their ID, type, site, region, zone, static groups or tag values.
     /// Case-insensitive plain text of up to 8 words.
-    #[param(required = false, min_length = 1, max_length = 128, example = "berlin")]
-    search: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128, example = "berlin")]
+    search: TextFilter,
 }
 
 /// Query filter.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `filter` reads")]
 pub(crate) struct Wanted {
     /// A device query in the AWS fleet indexing syntax.
     #[param(
-        required = false,
         min_length = 1,
         max_length = 1024,
         example = "state:offline AND group:floor-3"
     )]
-    q: String,
+    q: Option<String>,
 }
 
 fn tags() -> Array {
@@ -75,50 +73,54 @@ fn tags() -> Array {
         .build()
 }
 
-/// Reads what a list is to have; `others` are parameters that say something else.
-pub(crate) fn filter(
-    parameters: &Parameters,
-    others: &[&str],
-    catalog: &CatalogService,
-) -> Result<Filter, Problem> {
-    filter_beside(parameters, (others, &[]), catalog)
+/// Reads what a list is to have.
+pub(crate) fn filter(parameters: &Parameters, catalog: &CatalogService) -> Result<Filter, Problem> {
+    filter_beside(parameters, &[], catalog)
 }
 
 /// The same where some of the other parameters may be repeated.
 pub(crate) fn filter_beside(
     parameters: &Parameters,
-    (others, repeated): (&[&str], &[&str]),
+    repeated: &[&str],
     catalog: &CatalogService,
 ) -> Result<Filter, Problem> {
-    let own = ["q", "search", "type", "site", "region", "near", "bbox"];
-    let single = [&own[..], others].concat();
-    parameters.only(&single, &[&["state", "tag"][..], repeated].concat())?;
-    let presences = parameters
-        .all("state")
+    parameters.reject_repeats_except(&[&["state", "tag"][..], repeated].concat())?;
+    let options: Which = parameters.parse()?;
+    let presences = options
+        .state
+        .iter()
+        .map(String::as_str)
         .map(presence)
         .collect::<Result<_, _>>()?;
-    let tags = parameters
-        .all("tag")
+    let tags = options
+        .tag
+        .iter()
+        .map(String::as_str)
         .map(tag)
         .collect::<Result<Vec<_>, _>>()?;
     if tags.len() > TAG_FILTERS_MAX {
         let detail = format!("at most {TAG_FILTERS_MAX} tags");
         return Err(Problem::invalid("query:tag", "too-many", detail));
     }
+    let selection: Wanted = parameters.parse()?;
     let mut filter = Filter {
         presences,
         flapping: None,
-        device_type: parameters.text("type")?,
-        site: parameters.text("site")?,
-        region: parameters.text("region")?,
+        device_type: options.r#type.text,
+        site: options.site.text,
+        region: options.region.text,
         tags,
-        query: parameters
-            .one("q")
+        query: selection
+            .q
+            .as_deref()
             .map(|text| query(text, catalog))
             .transpose()?,
     };
-    for name in ["near", "bbox"] {
-        if let Some(text) = parameters.one(name) {
+    for (name, value) in [
+        ("near", options.near.as_deref()),
+        ("bbox", options.bbox.as_deref()),
+    ] {
+        if let Some(text) = value {
             let area = Query::parse(&format!("{name}:{text:?}"));
             let wrong = |error: QueryError| {
                 Problem::invalid(format!("query:{name}"), "malformed", error.cause)
@@ -126,7 +128,7 @@ pub(crate) fn filter_beside(
             filter = filter.among(&area.map_err(wrong)?);
         }
     }
-    if let Some(text) = parameters.text("search")? {
+    if let Some(text) = options.search.text {
         let wrong = |detail: String| Problem::invalid("query:search", "out-of-range", detail);
         filter = filter.among(&Query::search(&text).map_err(wrong)?);
     }

@@ -23,21 +23,16 @@ use crate::{
 const IDS_MAX: usize = 100;
 
 /// Selection and order of the device list.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `list` reads")]
 struct ListOptions {
     /// Only devices with one of these IDs. IDs are case-sensitive.
     #[param(required = false, max_items = 100)]
     id: Vec<String>,
     /// The field to sort by: `id`, `since`, `last_seen`, `site`, `type` or `state`. A leading `-` sorts in descending order.
     /// Devices that lack the field come last. Ties are sorted by ID.
-    #[param(
-        required = false,
-        default = "id",
-        pattern = "^-?(id|since|last_seen|site|type|state)$"
-    )]
-    sort: String,
+    #[param(default = "id", pattern = "^-?(id|since|last_seen|site|type|state)$")]
+    sort: Option<String>,
 }
 
 /// List devices.
@@ -64,8 +59,7 @@ pub(crate) async fn list(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let own = ["limit", "cursor", "sort"];
-    let mut filter = filter_beside(&parameters, (&own, &["id"]), &services.catalog)?;
+    let mut filter = filter_beside(&parameters, &["id"], &services.catalog)?;
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
         filter = filter.among(&Query::any_id(&ids).map_err(invalid_id)?);
@@ -84,13 +78,14 @@ pub(crate) async fn list(
 }
 
 fn selected_ids(parameters: &Parameters) -> Result<Vec<DeviceId>, Problem> {
-    let count = parameters.all("id").count();
+    let query: ListOptions = parameters.parse()?;
+    let count = query.id.len();
     if count > IDS_MAX {
         let detail = format!("a request can have at most {IDS_MAX} IDs, but this one has {count}");
         return Err(Problem::invalid("query:id", "too-many", detail));
     }
     let parse = |id| DeviceId::parse(id).map_err(|error| invalid_id(error.to_string()));
-    parameters.all("id").map(parse).collect()
+    query.id.iter().map(String::as_str).map(parse).collect()
 }
 
 fn invalid_id(detail: String) -> Problem {
@@ -103,7 +98,8 @@ async fn read_page(
     filter: Filter,
     parameters: &Parameters,
 ) -> Result<(Vec<DeviceView>, Option<String>), Problem> {
-    let sort = parameters.one("sort").unwrap_or("id").parse::<Sort>();
+    let query: ListOptions = parameters.parse()?;
+    let sort = query.sort.as_deref().unwrap_or("id").parse::<Sort>();
     let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
     if sort == Sort::default() {
         let after = parameters.after(|key| DeviceId::parse(key).ok())?;

@@ -30,20 +30,19 @@ const CHANGED_BYTES_MAX: usize = 4 << 20;
 const USUAL_LEVEL: u8 = 6;
 
 /// The area and time that the map shows.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `view` reads")]
 struct Viewport {
     /// The bounding box: `WEST,SOUTH,EAST,NORTH`. Default: the whole world.
-    #[param(required = false, example = "13.0,52.3,13.8,52.7")]
-    view: String,
+    #[param(example = "13.0,52.3,13.8,52.7")]
+    view: Option<String>,
     /// The grid level. Devices in a square of 360° / 2^`level` form one cluster. The server lowers the level until the view has
     /// at most 16,384 squares.
-    #[param(required = false, maximum = 24, default = 6)]
-    level: u8,
+    #[param(value_type = u8, required = false, maximum = 24, default = 6)]
+    level: Option<String>,
     /// Show the states at this time, such as `-3h` or `2026-12-05T08:00:00Z`. Positions and query matches are always current.
-    #[param(required = false, example = "-3h")]
-    at: String,
+    #[param(example = "-3h")]
+    at: Option<String>,
 }
 
 /// Get device positions as map clusters.
@@ -74,13 +73,14 @@ pub(crate) async fn get(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(filter(&parameters, &["view", "level", "at"], catalog)?);
+    let filter = scope.narrow(filter(&parameters, catalog)?);
     let mut view = view(&parameters)?;
     catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
         view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
     });
-    let silent = match parameters.one("at") {
+    let query: Viewport = parameters.parse()?;
+    let silent = match query.at.as_deref() {
         Some(text) => rewind(&mut view, &context.services, text).await?,
         None => 0,
     };
@@ -91,8 +91,10 @@ pub(crate) async fn get(
 }
 
 fn view(parameters: &Parameters) -> Result<MapView, Problem> {
-    let level = parameters
-        .one("level")
+    let query: Viewport = parameters.parse()?;
+    let level = query
+        .level
+        .as_deref()
         .map_or(Some(USUAL_LEVEL), |text| text.parse().ok());
     let level = level
         .filter(|level| *level <= MapView::LEVEL_MAX)
@@ -104,9 +106,9 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
             )
         })?;
     let (south_west, north_east): (Position, Position) =
-        Geofence::corners(parameters.one("view").unwrap_or("-180,-90,180,90")).map_err(
-            |cause| Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`")),
-        )?;
+        Geofence::corners(query.view.as_deref().unwrap_or("-180,-90,180,90")).map_err(|cause| {
+            Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`"))
+        })?;
     Ok(MapView::new(south_west, north_east, level))
 }
 

@@ -70,9 +70,8 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Options for deleting a device.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `delete` reads")]
 struct Leftovers {
     /// Whether to delete the device's shadows too.
     #[param(required = false, default = false)]
@@ -293,8 +292,9 @@ pub(super) async fn delete(
     parameters: Parameters,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    parameters.only(&["shadows", "retained"], &[])?;
-    let (with_shadows, with_retained) = (parameters.flag("shadows")?, parameters.flag("retained")?);
+    parameters.reject_repeats()?;
+    let query: Leftovers = parameters.parse()?;
+    let (with_shadows, with_retained) = (query.shadows, query.retained);
     let grantor = Grantor::new(&context.services, &caller.rights);
     if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
         let detail = "`shadows=true` needs permission to delete this device's shadows";

@@ -284,7 +284,7 @@ pub(super) async fn watch(
     Extension(principal): Extension<Principal>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["filter"], &[])?;
+    parameters.reject_repeats()?;
     let wrong = |detail: String| Problem::invalid("query:filter", "malformed", detail);
     let text = parameters.one("filter").unwrap_or_default().to_owned();
     let filter =
@@ -405,7 +405,7 @@ pub(super) async fn retained(
         let detail = "you have a device scope: subscribe to `umbel/devices/ID/#` to get the retained messages of one device";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let after = parameters.after(|topic| Some(topic.to_owned()))?;
     let page = context
         .services

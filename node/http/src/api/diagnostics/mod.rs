@@ -14,7 +14,6 @@ use utoipa::ToSchema;
 
 use super::{
     Context,
-    input::Parameters,
     openapi::problems::Always,
     routes::{Route, routes},
 };
@@ -96,9 +95,7 @@ struct SlowConsumer {
 async fn slow_consumers(
     State(context): State<Context>,
     scope: Scope,
-    parameters: Parameters,
 ) -> Result<Json<SlowConsumers>, Problem> {
-    parameters.only(&[], &[])?;
     let diagnosis = context.services.clients.diagnose(Ask::Backlogs).await?;
     let mut all = Vec::new();
     for (node, answer) in diagnosis.answers {

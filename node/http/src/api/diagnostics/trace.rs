@@ -181,7 +181,7 @@ pub(super) async fn read(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Json<Trace>, Problem> {
-    parameters.only(&["cursor"], &[])?;
+    parameters.reject_repeats()?;
     let after: Vec<(NodeId, u64)> = parameters
         .after(|key| serde_json::from_str(key).ok())?
         .unwrap_or_default();

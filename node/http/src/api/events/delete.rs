@@ -37,9 +37,8 @@ pub(super) struct PersonPath {
     person: PersonId,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Trial {
     /// Count without deleting anything.
     #[param(required = false, default = false)]
@@ -157,11 +156,11 @@ pub(super) async fn events_of_person(
     Segments(PersonPath { person }): Segments<PersonPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["dry_run"], &[])?;
+    parameters.reject_repeats()?;
     delete(
         &context,
         about(person, &scope),
-        parameters.flag("dry_run")?,
+        parameters.parse::<Trial>()?.dry_run,
         (0, Reach::Nothing),
     )
     .await
@@ -188,8 +187,8 @@ pub(super) async fn person(
     Segments(PersonPath { person }): Segments<PersonPath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["dry_run"], &[])?;
-    let is_dry_run = parameters.flag("dry_run")?;
+    parameters.reject_repeats()?;
+    let is_dry_run = parameters.parse::<Trial>()?.dry_run;
     let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
     let lists = context.services.fleet.lists();
     let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;

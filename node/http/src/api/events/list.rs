@@ -22,59 +22,55 @@ use crate::{
         Context,
         devices::filter::{Wanted, filter},
         history::{input::time, time_range::DAY},
-        input::{DevicePath, Paging, Parameters, Segments},
+        input::{DevicePath, Paging, Parameters, Segments, TextFilter},
         openapi::problems::{Always, OnDevice},
     },
     problem::Problem,
 };
 
 /// Event filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Which {
     /// Only events about this person.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    person: String,
+    #[param(min_length = 1, max_length = 128)]
+    person: Option<String>,
     /// Only events of this kind.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    kind: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    kind: TextFilter,
     /// Only events at or after this time: RFC 3339, a date, `-24h`, or Unix time in seconds or milliseconds.
-    #[param(required = false, example = "-24h")]
-    from: String,
+    #[param(example = "-24h")]
+    from: Option<String>,
     /// Only events before this time.
-    #[param(required = false, example = "now")]
-    to: String,
+    #[param(example = "now")]
+    to: Option<String>,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Whose {
     /// Only events of this device.
-    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
-    device: String,
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: Option<String>,
     /// Only events with this ID. Several devices can use the same ID.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    id: String,
+    #[param(min_length = 1, max_length = 128)]
+    id: Option<String>,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `of_device` reads")]
 struct Order {
     /// `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters.
-    #[param(required = false, default = "time", pattern = "^(time|arrival)$")]
-    order: String,
+    #[param(default = "time", pattern = "^(time|arrival)$")]
+    order: Option<String>,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `count` reads")]
 struct Since {
     /// Count events at or after this time.
-    #[param(required = false, default = "-24h")]
-    from: String,
+    #[param(default = "-24h")]
+    from: Option<String>,
 }
 
 /// An event count.
@@ -84,22 +80,21 @@ pub(super) struct EventCount {
     count: u64,
 }
 
-fn id<T: FromStr<Err = IdError>>(
-    parameters: &Parameters,
-    name: &str,
-) -> Result<Option<T>, Problem> {
-    let id = parameters.one(name).map(str::parse).transpose();
+fn id<T: FromStr<Err = IdError>>(name: &str, value: Option<&str>) -> Result<Option<T>, Problem> {
+    let id = value.map(str::parse).transpose();
     id.map_err(|why: IdError| Problem::invalid(format!("query:{name}"), "invalid", why.to_string()))
 }
 
 fn wanted(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
+    let query: Which = parameters.parse()?;
+    let options: Whose = parameters.parse()?;
     Ok(Filter {
-        device: id(parameters, "device")?,
-        id: id(parameters, "id")?,
-        person: id(parameters, "person")?,
-        kind: parameters.text("kind")?,
-        since: time(parameters, "from", now)?,
-        until: time(parameters, "to", now)?,
+        device: id("device", options.device.as_deref())?,
+        id: id("id", options.id.as_deref())?,
+        person: id("person", query.person.as_deref())?,
+        kind: query.kind.text,
+        since: time(parameters, ("from", query.from.as_deref()), now)?,
+        until: time(parameters, ("to", query.to.as_deref()), now)?,
         devices: None,
     })
 }
@@ -140,10 +135,7 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let others = [
-        "device", "id", "person", "kind", "from", "to", "limit", "cursor",
-    ];
-    let devices = filter(&parameters, &others, &context.services.catalog)?;
+    let devices = filter(&parameters, &context.services.catalog)?;
     let filter = Filter {
         devices: scope.narrow(devices).query,
         ..wanted(&parameters, context.services.clock.wall())?
@@ -166,13 +158,11 @@ pub(super) async fn of_device(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(
-        &["person", "kind", "from", "to", "order", "limit", "cursor"],
-        &[],
-    )?;
+    parameters.reject_repeats()?;
     let filter = wanted(&parameters, context.services.clock.wall())?;
     let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
-    let is_by_arrival = match parameters.one("order") {
+    let query: Order = parameters.parse()?;
+    let is_by_arrival = match query.order.as_deref() {
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
         Some("arrival") => return Err(wrong("the order `arrival` does not support filters")),
@@ -229,10 +219,11 @@ pub(super) async fn count(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Json<EventCount>, Problem> {
-    parameters.only(&["from"], &[])?;
+    parameters.reject_repeats()?;
     let now = context.services.clock.wall();
     let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
-    let since = time(&parameters, "from", now)?.unwrap_or(yesterday);
+    let query: Since = parameters.parse()?;
+    let since = time(&parameters, ("from", query.from.as_deref()), now)?.unwrap_or(yesterday);
     let device = context.services.devices.get(&id).await?;
     device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
     let counts = events(&context)?.store.counts(vec![id], since).await?;

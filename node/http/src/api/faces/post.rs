@@ -54,16 +54,13 @@ struct Sender {
     device: String,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `media` reads")]
 struct Belonging {
     /// The event ID, if the body is the raw picture or clip.
-    #[param(required = false)]
-    event_id: String,
+    event_id: Option<String>,
     /// The device ID, if no header has it.
-    #[param(required = false)]
-    device_id: String,
+    device_id: Option<String>,
 }
 
 /// The result of submitting face-recognition events.
@@ -173,10 +170,9 @@ pub(super) async fn media(
             return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
         },
     };
-    let (id, _) = speaker
-        .device(&context, parameters.one("device_id"))
-        .await?;
-    let event = EventId::parse(parameters.one("event_id").unwrap_or_default());
+    let query: Belonging = parameters.parse()?;
+    let (id, _) = speaker.device(&context, query.device_id.as_deref()).await?;
+    let event = EventId::parse(query.event_id.as_deref().unwrap_or_default());
     let event = event.map_err(|why| {
         Problem::invalid("query:event_id", "invalid", format!("`event_id`: {why}"))
     })?;

@@ -27,7 +27,12 @@ use umbel_services::{
 
 use super::{RETRY, until_stop};
 use crate::{
-    api::{Context, fleet::model::Digest, input::Parameters, openapi::problems::Always},
+    api::{
+        Context,
+        fleet::model::Digest,
+        input::{Parameters, TextFilter},
+        openapi::problems::Always,
+    },
     metrics as names,
     problem::Problem,
 };
@@ -42,13 +47,12 @@ const SCANNED_MAX: usize = 20_000;
 const TOLD_MAX: usize = 100;
 
 /// The subject of a digest.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `stream` reads")]
 struct Subject {
     /// Report on this device or app instead of the fleet.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    client: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    client: TextFilter,
 }
 
 /// Stream a digest of changes.
@@ -73,8 +77,8 @@ pub(crate) async fn stream(
     Extension(principal): Extension<Principal>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["client"], &[])?;
-    let client = parameters.text("client")?;
+    parameters.reject_repeats()?;
+    let client = parameters.parse::<Subject>()?.client.text;
     let permit = context.stream_slot(&principal)?;
     let reader = Reader::new(principal);
     let gatekeeper = Arc::clone(&context.gatekeeper);

@@ -42,19 +42,17 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Event filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `wanted` reads")]
 struct Filter {
     /// Only events of this kind.
     #[param(
-        required = false,
         pattern = "^(presence|shadow|attributes|expiring|execution|deleted|quarantined|released)$"
     )]
-    kind: String,
+    kind: Option<String>,
     /// Only events of this device or app.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    client: String,
+    #[param(min_length = 1, max_length = 128)]
+    client: Option<String>,
 }
 
 /// What a reader asked for.
@@ -107,15 +105,16 @@ pub(super) async fn stream(
 }
 
 fn wanted(parameters: &Parameters) -> Result<Wanted, Problem> {
-    parameters.only(&["kind", "client"], &[])?;
-    let kind = parameters.one("kind").map(str::to_owned);
+    parameters.reject_repeats()?;
+    let query: Filter = parameters.parse()?;
+    let kind = query.kind;
     if kind.as_deref().is_some_and(|kind| !CHANGES.contains(&kind)) {
         let detail = format!("the kind must be one of {}", CHANGES.join(", "));
         return Err(Problem::invalid("query:kind", "unknown-kind", detail));
     }
     Ok(Wanted {
         kind,
-        client: parameters.one("client").map(str::to_owned),
+        client: query.client,
     })
 }
 

@@ -23,7 +23,6 @@ use self::{
 use super::{
     Context,
     devices::count_model::DeviceCounts,
-    input::Parameters,
     openapi::problems::Always,
     routes::{Route, routes},
 };
@@ -89,12 +88,7 @@ impl Summaries {
     tag = "devices",
     responses((status = 200, description = "The device counts", body = FleetSummary), Always)
 )]
-pub(super) async fn get(
-    State(context): State<Context>,
-    scope: Scope,
-    parameters: Parameters,
-) -> Result<Response, Problem> {
-    parameters.only(&[], &[])?;
+pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<Response, Problem> {
     let count = summary(&context.services, &scope);
     let summary = context.summaries.whole.get(&scope, count).await?;
     Ok(Json(summary.as_ref()).into_response())

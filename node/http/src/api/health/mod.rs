@@ -43,13 +43,12 @@ pub(super) async fn livez() -> &'static str {
 }
 
 /// The level of detail.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `readyz` reads")]
 struct Detail {
     /// Also list the checks that pass. `?verbose` needs no value.
-    #[param(required = false, pattern = "^(true|false)?$")]
-    verbose: String,
+    #[param(pattern = "^(true|false)?$")]
+    verbose: Option<String>,
 }
 
 /// Check that the node is ready to serve.
@@ -87,7 +86,8 @@ pub(super) fn readiness(
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
     parameters.only(&["verbose"], &[])?;
-    let verbose = parameters.one("verbose") == Some("") || parameters.flag("verbose")?;
+    let query: Detail = parameters.parse()?;
+    let verbose = query.verbose.as_deref() == Some("") || parameters.flag("verbose")?;
     let mut checks = (services.health.checks)();
     if stopping {
         checks.push(Check {

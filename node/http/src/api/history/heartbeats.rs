@@ -49,7 +49,7 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let services = &context.services;
     let query = Query::Samples {
         devices: vec![subject.target.clone()],
@@ -101,7 +101,7 @@ pub(super) async fn daily(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone"], &[])?;
+    parameters.reject_repeats()?;
     let services = &context.services;
     let range = input::range(&parameters, services.clock.shared(), 30 * DAY)?;
     let zone = input::zone(&parameters)?;

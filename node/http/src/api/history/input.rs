@@ -39,29 +39,27 @@ const CLOCKS_DIFFER: u64 = 2 * SECOND;
 pub(super) const SAMPLES_MAX: u32 = 10_000;
 
 /// A time range.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `range` reads")]
 pub(super) struct During {
     /// The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
-    #[param(required = false, example = "-24h")]
-    from: String,
+    #[param(example = "-24h")]
+    from: Option<String>,
     /// The end, exclusive. Default: now.
-    #[param(required = false, example = "now")]
-    to: String,
+    #[param(example = "now")]
+    to: Option<String>,
     /// The IANA time zone of times without an offset, and of days and weeks as steps. Default: UTC.
-    #[param(required = false, example = "Europe/Berlin")]
-    time_zone: String,
+    #[param(example = "Europe/Berlin")]
+    time_zone: Option<String>,
 }
 
 /// The aggregation interval.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `step` reads")]
 pub(super) struct Steps {
     /// The step, such as `10s`, `5m`, `1h` or `1d`. `auto` gives at most 500 steps. `raw` gives single samples, where supported.
-    #[param(required = false, example = "1h")]
-    step: String,
+    #[param(example = "1h")]
+    step: Option<String>,
 }
 
 /// The pagination cursor.
@@ -76,17 +74,18 @@ pub(super) struct Cursor {
 
 /// The parameter `time_zone`.
 pub(super) fn zone(parameters: &Parameters) -> Result<Option<Zone>, Problem> {
-    let zone = parameters.one("time_zone").map(Zone::parse).transpose();
+    let query: During = parameters.parse()?;
+    let zone = query.time_zone.as_deref().map(Zone::parse).transpose();
     zone.map_err(|detail| Problem::invalid("query:time_zone", "unknown", detail))
 }
 
 pub(crate) fn time(
     parameters: &Parameters,
-    name: &str,
+    (name, value): (&str, Option<&str>),
     now: Timestamp,
 ) -> Result<Option<Timestamp>, Problem> {
     let zone = zone(parameters)?.unwrap_or_default();
-    let read = parameters.one(name).map(|text| {
+    let read = value.map(|text| {
         time_range::time(text, &zone, now).ok_or_else(|| {
             let detail = format!("`{name}` must be {}", TIMES);
             Problem::invalid(format!("query:{name}"), "malformed", detail)
@@ -101,10 +100,11 @@ pub(super) fn range(
     now: Timestamp,
     length: u64,
 ) -> Result<TimeRange, Problem> {
-    let to = time(parameters, "to", now)?;
+    let query: During = parameters.parse()?;
+    let to = time(parameters, ("to", query.to.as_deref()), now)?;
     let end = to.unwrap_or(now).millis();
     let range = TimeRange {
-        from: time(parameters, "from", now)?
+        from: time(parameters, ("from", query.from.as_deref()), now)?
             .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(length))),
         to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCKS_DIFFER)),
     };
@@ -124,7 +124,8 @@ pub(super) fn step(
     range: TimeRange,
     absent: &str,
 ) -> Result<Option<u64>, Problem> {
-    let text = parameters.one("step").unwrap_or(absent).trim();
+    let query: Steps = parameters.parse()?;
+    let text = query.step.as_deref().unwrap_or(absent).trim();
     if text.eq_ignore_ascii_case("raw") {
         return Ok(None);
     }

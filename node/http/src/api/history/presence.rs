@@ -31,23 +31,21 @@ use crate::{
 const LOOKS: usize = 20;
 
 /// A point in time.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `moment` reads")]
 struct At {
     /// The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
-    #[param(required = false, example = "-3h")]
-    at: String,
+    #[param(example = "-3h")]
+    at: Option<String>,
 }
 
 /// A filter on past state.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `of_fleet` reads")]
 struct Was {
     /// Only devices that had this state at that time. All other filters apply to the current state.
-    #[param(required = false)]
-    was: devices::State,
+    #[param(value_type = devices::State, required = false)]
+    was: Option<String>,
 }
 
 /// Get the presence of a device at a given time.
@@ -67,7 +65,7 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["at", "time_zone"], &[])?;
+    parameters.reject_repeats()?;
     let services = &context.services;
     let at = moment(&parameters, services.clock.shared())?;
     let view = services.devices.get(&subject.id).await?;
@@ -112,13 +110,13 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let own = ["at", "time_zone", "was", "limit", "cursor"];
-    let filter = filter(&parameters, &own, &services.catalog)?;
+    let filter = filter(&parameters, &services.catalog)?;
     let (at, limit) = (
         moment(&parameters, services.clock.shared())?,
         parameters.limit()?,
     );
-    let was = parameters.one("was").map(|word| {
+    let options: Was = parameters.parse()?;
+    let was = options.was.as_deref().map(|word| {
         let detail = "the state must be one of never, online, stale, offline";
         devices::presence(word)
             .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
@@ -177,11 +175,7 @@ pub(super) async fn outages(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let now = services.clock.shared();
-    let filter = filter(
-        &parameters,
-        &["from", "to", "time_zone", "step"],
-        &services.catalog,
-    )?;
+    let filter = filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::some_step(&parameters, range)?;
     let (range, runs) = input::in_steps(&parameters, range, step)?;
@@ -276,7 +270,10 @@ fn backwards(changes: &Answer, offline: u64, range: TimeRange, step: u64) -> Vec
 }
 
 fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
-    Ok(input::time(parameters, "at", now)?.unwrap_or(now).min(now))
+    let query: At = parameters.parse()?;
+    Ok(input::time(parameters, ("at", query.at.as_deref()), now)?
+        .unwrap_or(now)
+        .min(now))
 }
 
 /// How a device was until its first change after some time, or how it is. If that began later, changes are missing in between.

@@ -56,10 +56,7 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(
-        &["metric", "from", "to", "time_zone", "step", "cursor"],
-        &[],
-    )?;
+    parameters.reject_repeats()?;
     let services = &context.services;
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
@@ -120,8 +117,7 @@ pub(super) async fn of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let own = ["metric", "from", "to", "time_zone", "step"];
-    let filter = filter(&parameters, &own, &services.catalog)?;
+    let filter = filter(&parameters, &services.catalog)?;
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::some_step(&parameters, range)?;
@@ -163,7 +159,7 @@ pub(super) async fn metrics_of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone"], &[])?;
+    parameters.reject_repeats()?;
     let services = &context.services;
     let range = input::range(&parameters, services.clock.shared(), 7 * DAY)?;
     let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
@@ -192,7 +188,7 @@ pub(super) async fn metrics_of_fleet(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = filter(&parameters, &["from", "to", "time_zone"], &services.catalog)?;
+    let filter = filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let devices = Fleet::new(filter, None).next(services, &scope).await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);

@@ -20,9 +20,8 @@ use crate::{
 };
 
 /// Timeline filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `kinds` reads")]
 struct Kinds {
     /// Only entries of these kinds: `presence`, `configuration`, `execution`, `error`, `registry`, `event`.
     #[param(required = false)]
@@ -77,7 +76,7 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone", "limit", "cursor"], &["kind"])?;
+    parameters.reject_repeats_except(&["kind"])?;
     let services = &context.services;
     let mut range: TimeRange = input::range(&parameters, services.clock.shared(), u64::MAX)?;
     if parameters.one("to").is_none() {
@@ -118,7 +117,8 @@ pub(super) async fn list(
 }
 
 fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
-    let words = parameters.all("kind").flat_map(|words| words.split(','));
+    let query: Kinds = parameters.parse()?;
+    let words = query.kind.iter().flat_map(|words| words.split(','));
     let kinds = words.map(|word| {
         let mut all = Kind::ALL.into_iter();
         let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(word.trim()));

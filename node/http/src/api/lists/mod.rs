@@ -38,30 +38,18 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// Selects an enrollment list.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `list_name` reads")]
 struct WhichList {
     /// The name of the site's enrollment list.
-    #[param(required = false, default = "faces", pattern = "^[a-z0-9_-]{1,32}$")]
-    list: String,
+    #[param(default = "faces", pattern = "^[a-z0-9_-]{1,32}$")]
+    list: Option<String>,
 }
 
 fn list_name(parameters: &Parameters) -> Result<String, Problem> {
-    // Each route has refused those that it does not know; here none may stand twice.
-    parameters.only(
-        &[
-            "list",
-            "limit",
-            "cursor",
-            "device_id",
-            "since_version",
-            "force_full",
-            "model",
-        ],
-        &[],
-    )?;
-    let name = parameters.one("list").unwrap_or(FACES);
+    parameters.reject_repeats()?;
+    let query: WhichList = parameters.parse()?;
+    let name = query.list.as_deref().unwrap_or(FACES);
     check_name(name).map_err(|why| Problem::invalid("query:list", "invalid", why))?;
     Ok(name.to_owned())
 }

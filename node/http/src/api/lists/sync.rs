@@ -22,7 +22,11 @@ use utoipa::ToSchema;
 
 use super::{WhichList, entry::Enrollment, list_name, lists, status};
 use crate::{
-    api::{Context, body, input::Parameters, openapi::problems::OnChange},
+    api::{
+        Context, body,
+        input::{Parameters, TextFilter},
+        openapi::problems::OnChange,
+    },
     auth::Asker,
     problem::{Kind, Problem},
 };
@@ -30,22 +34,21 @@ use crate::{
 /// How an answer ends, after its additions.
 const END: &[u8] = b"]}";
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `sync` reads")]
 struct Having {
     /// The device ID. Default: the ID in the `X-Device-ID` header or the certificate.
-    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
-    device_id: String,
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device_id: Option<String>,
     /// The device's current `sync_version`, or 0 if it has no entries.
-    #[param(required = false, default = 0)]
-    since_version: u64,
+    #[param(value_type = u64, required = false, default = 0)]
+    since_version: Option<String>,
     /// Whether to force a full sync.
-    #[param(required = false, default = false)]
-    force_full: bool,
+    #[param(value_type = bool, required = false, default = false)]
+    force_full: Option<String>,
     /// Only entries of this model.
-    #[param(required = false, min_length = 1, max_length = 128)]
-    model: String,
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    model: TextFilter,
 }
 
 /// The changes that a device must apply.
@@ -92,8 +95,10 @@ pub(super) async fn sync(
 ) -> Result<Response, Problem> {
     let (id, device) = who(&context, &asker, &parameters, &headers).await?;
     let (lists, name) = (lists(&context)?, list_name(&parameters)?);
-    let since: u64 = parameters
-        .one("since_version")
+    let query: Having = parameters.parse()?;
+    let since: u64 = query
+        .since_version
+        .as_deref()
         .unwrap_or("0")
         .parse()
         .map_err(|_no_number| {
@@ -103,14 +108,14 @@ pub(super) async fn sync(
                 "`since_version` must be a non-negative integer",
             )
         })?;
-    let source = status::source(&device, parameters.text("model")?)?;
+    let source = status::source(&device, query.model.text)?;
     let list = ListId {
         site: source.site.clone(),
         name,
     };
     let before = status::read(&context, &id, &list.name).await?;
     let before = before.issued_by(lists.issuer().await.ok());
-    let is_forced = match parameters.one("force_full") {
+    let is_forced = match query.force_full.as_deref() {
         // As Python writes them.
         Some("True") => true,
         Some("False") => false,

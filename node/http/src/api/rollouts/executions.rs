@@ -42,9 +42,8 @@ use crate::{
 const USUAL_LIMIT: Duration = Duration::from_hours(1);
 
 /// Execution filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(crate) struct ByStatus {
     /// Only executions with one of these statuses.
     #[param(required = false, example = json!(["failed"]))]
@@ -275,8 +274,14 @@ pub(crate) async fn page(
     of: Of,
     sight: Reach,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &["status"])?;
-    let statuses: Option<_> = parameters.all("status").map(Status::parse).collect();
+    parameters.reject_repeats_except(&["status"])?;
+    let query: ByStatus = parameters.parse()?;
+    let statuses: Option<_> = query
+        .status
+        .iter()
+        .map(String::as_str)
+        .map(Status::parse)
+        .collect();
     let listing = Listing {
         of,
         statuses: statuses.ok_or_else(|| {

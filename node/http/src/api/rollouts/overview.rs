@@ -15,7 +15,12 @@ use utoipa::ToSchema;
 
 use super::{model::RolloutStatus, sight};
 use crate::{
-    api::{Context, catalog::read, input::Parameters, openapi::problems::Always},
+    api::{
+        Context,
+        catalog::read,
+        input::{Parameters, page_size},
+        openapi::problems::Always,
+    },
     problem::Problem,
 };
 
@@ -23,16 +28,15 @@ use crate::{
 pub(crate) type Parsed = Mutex<Rollouts>;
 
 /// Rollout filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `statuses` reads")]
 struct Which {
     /// Whether to include rollouts that are done, aborted or rolled back.
     #[param(required = false, default = false)]
     ended: bool,
     /// Maximum number of rollouts to return.
-    #[param(minimum = 1, maximum = 1000, default = 100, required = false)]
-    limit: u16,
+    #[param(value_type = u16, minimum = 1, maximum = 1000, default = 100, required = false)]
+    limit: Option<String>,
 }
 
 /// A list of rollout statuses.
@@ -62,7 +66,8 @@ pub(super) async fn statuses(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Json<RolloutStatuses>, Problem> {
-    let (with_ended, limit) = (parameters.flag("ended")?, parameters.limit()?);
+    let query: Which = parameters.parse()?;
+    let (with_ended, limit) = (query.ended, page_size(query.limit.as_deref())?);
     let mut rollouts = current(&context);
     let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
     rollouts.retain(|rollout| !hidden.contains(&rollout.name));

@@ -94,7 +94,7 @@ pub(super) async fn list(
     Segments(DevicePath { id }): Segments<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let limit = parameters.limit()?;
     let after = parameters.after(|key| ShadowName::parse(key).ok())?;
     let classic = classic_of(id);

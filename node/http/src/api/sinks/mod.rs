@@ -17,7 +17,7 @@ use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
 use super::{
     Context,
     catalog::{ResourcePath, model::AnyResource, read},
-    input::{Parameters, Segments},
+    input::{Parameters, Segments, page_size},
     openapi::problems::OnOne,
     routes::{Route, routes},
 };
@@ -91,13 +91,12 @@ async fn test(
 }
 
 /// The size of the list.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Limit {
     /// Maximum number of dead letters to return.
-    #[param(required = false, minimum = 1, maximum = 1000)]
-    limit: usize,
+    #[param(value_type = usize, required = false, minimum = 1, maximum = 1000)]
+    limit: Option<String>,
 }
 
 /// List the oldest dead letters of a sink.
@@ -126,7 +125,8 @@ async fn list(
         let detail = "dead letters can concern any device: you need permission to read all devices, shadows and clients";
         return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
     }
-    let limit = parameters.limit()?;
+    let query: Limit = parameters.parse()?;
+    let limit = page_size(query.limit.as_deref())?;
     let mut all = sinks(&context, &name)?.dead_letters(name, limit).await;
     if !sees(Area::Events) {
         // Any record can hold a device event, and a server's error can quote the record.

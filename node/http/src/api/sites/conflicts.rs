@@ -26,13 +26,12 @@ use crate::{
 };
 
 /// Conflict filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `list` reads")]
 struct Whose {
     /// Only conflicts of this device.
-    #[param(required = false, pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
-    device: String,
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: Option<String>,
 }
 
 /// A sync conflict: an acknowledged write that was discarded, and the write that won.
@@ -147,13 +146,14 @@ pub(super) async fn list(
     Segments(SitePath { name }): Segments<SitePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["device", "limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     // As for a write: the right has to be for all devices that the site could have.
     if !scope.0.has_site(Verb::Write, &name) {
         let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let device = parameters.one("device").map(DeviceId::parse).transpose();
+    let query: Whose = parameters.parse()?;
+    let device = query.device.as_deref().map(DeviceId::parse).transpose();
     let device =
         device.map_err(|why| Problem::invalid("query:device", "invalid", why.to_string()))?;
     let (after, limit) = (

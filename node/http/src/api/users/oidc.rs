@@ -28,32 +28,26 @@ use crate::{
 const AFTERWARDS: &str = "/api/v1/me";
 
 /// The redirect target after a login.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(crate) struct Afterwards {
     /// The path on this server to open after the login.
-    #[param(required = false, pattern = "^/", default = "/api/v1/me")]
-    return_to: String,
+    #[param(pattern = "^/", default = "/api/v1/me")]
+    return_to: Option<String>,
 }
 
 /// The callback parameters from the identity provider. Other parameters are allowed.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(crate) struct Returning {
     /// The authorization code.
-    #[param(required = false)]
-    code: String,
+    code: Option<String>,
     /// Identifies the login attempt.
-    #[param(required = false)]
-    state: String,
+    state: Option<String>,
     /// The error code, if the provider returned no authorization code.
-    #[param(required = false)]
-    error: String,
+    error: Option<String>,
     /// A description of the error.
-    #[param(required = false)]
-    error_description: String,
+    error_description: Option<String>,
 }
 
 /// Start an OpenID Connect login.
@@ -78,7 +72,8 @@ pub(crate) async fn authorize(
     headers: HeaderMap,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let path = parameters.one("return_to").unwrap_or(AFTERWARDS);
+    let query: Afterwards = parameters.parse()?;
+    let path = query.return_to.as_deref().unwrap_or(AFTERWARDS);
     if !is_own(path) {
         let detail = "must be a path of this server, such as /devices";
         return Err(Problem::invalid("query:return_to", "foreign", detail));
@@ -138,20 +133,21 @@ async fn come_back(
     parameters: &Parameters,
 ) -> Result<Response, Problem> {
     let origin = context.origin(headers)?;
-    if let Some(error) = parameters.one("error") {
-        let words = parameters.one("error_description").unwrap_or_default();
+    let query: Returning = parameters.parse()?;
+    if let Some(error) = query.error.as_deref() {
+        let words = query.error_description.as_deref().unwrap_or_default();
         let detail = format!("the identity provider rejected the login: {error} {words}");
         return Err(Problem::new(Kind::Unauthorized).with_detail(detail.trim_end()));
     }
     let missing = |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
-    let said = |name: &str| parameters.one(name).ok_or_else(|| missing(name));
-    let begun = LoginCookie::read(headers, said("state")?).ok_or_else(|| {
+    let state = query.state.as_deref().ok_or_else(|| missing("state"))?;
+    let begun = LoginCookie::read(headers, state).ok_or_else(|| {
         let why = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
         Denied::Unproven(why.into())
     })?;
     let callback = Callback {
-        code: Secret::new(said("code")?),
-        state: said("state")?.to_owned(),
+        code: Secret::new(query.code.as_deref().ok_or_else(|| missing("code"))?),
+        state: state.to_owned(),
         secret: begun.secret,
         origin,
         address,

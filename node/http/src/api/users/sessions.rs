@@ -75,13 +75,12 @@ pub(crate) async fn end(
 }
 
 /// Session filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 pub(crate) struct Whose {
     /// Only sessions of this user.
-    #[param(required = false, min_length = 1, max_length = 128, example = "anna")]
-    user: String,
+    #[param(min_length = 1, max_length = 128, example = "anna")]
+    user: Option<String>,
 }
 
 /// List the login sessions of all users.
@@ -107,7 +106,8 @@ pub(crate) async fn list_all(
 ) -> Result<Response, Problem> {
     let limit = parameters.limit()?;
     let after = parameters.after(|key| Name::parse(key).ok())?;
-    let user = parameters.one("user");
+    let query: Whose = parameters.parse()?;
+    let user = query.user.as_deref();
     if user.is_some_and(|user| Name::parse(user).is_err()) {
         let detail = "`user` is not a valid user name";
         return Err(Problem::invalid("query:user", "pattern", detail));

@@ -90,8 +90,7 @@ pub(super) async fn download(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let services = Arc::clone(&context.services);
-    let own = ["device", "format", "from", "to", "time_zone", "step"];
-    let filter = filter_beside(&parameters, (&own, &["metric"]), &services.catalog)?;
+    let filter = filter_beside(&parameters, &["metric"], &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let (format, metrics) = (
