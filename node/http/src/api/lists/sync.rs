@@ -39,6 +39,10 @@ const END: &[u8] = b"]}";
 struct Having {
     /// The device ID. Default: the ID in the `X-Device-ID` header or the certificate.
     #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    #[expect(
+        dead_code,
+        reason = "authorization reads it before the query is validated"
+    )]
     device_id: Option<String>,
     /// The device's current `sync_version`, or 0 if it has no entries.
     #[param(value_type = u64, required = false, default = 0)]
