@@ -5,6 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use thiserror::Error;
 use tracing_subscriber::{EnvFilter, field::MakeExt, fmt::format::debug_fn};
+use umbel_actors::tasks::{Next, Task};
 use umbel_ctl::terminal;
 
 use crate::config::{self, LogFormat};
@@ -69,11 +70,6 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// A user's text as a label value. The exporter takes two backslashes for one that is already escaped, and would merge series.
-pub(crate) fn label(text: &str) -> String {
-    text.replace('\\', "\\\\")
-}
-
 /// Installs the recorder of this process and the task that keeps its histograms small.
 pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
     let handle = PrometheusBuilder::new()
@@ -81,18 +77,21 @@ pub fn start_metrics() -> Result<PrometheusHandle, TelemetryError> {
         .set_buckets_for_metric(Matcher::Suffix("_commands".to_owned()), &BATCH_BUCKETS)?
         .install_recorder()?;
     let upkeep = handle.clone();
-    tokio::spawn(async move {
-        let mut ticks = tokio::time::interval(UPKEEP);
-        loop {
-            ticks.tick().await;
-            upkeep.run_upkeep();
-        }
-    });
+    let run = move || {
+        upkeep.run_upkeep();
+        Next::Scheduled
+    };
+    Task::new("metrics_upkeep")
+        .every(UPKEEP)
+        .spawn_fn(run)
+        .detach();
     Ok(handle)
 }
 
 #[cfg(test)]
 mod tests {
+    use umbel_services::metrics::label;
+
     use super::*;
 
     #[test]

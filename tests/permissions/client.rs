@@ -1,9 +1,7 @@
 //! HTTPS requests with a client certificate or an AWS signature.
 
 use std::{
-    fmt::Write as _,
-    io::{Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     path::Path,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
@@ -11,11 +9,11 @@ use std::{
 
 use ring::{digest, hmac};
 use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use umbel_core::time::Timestamp;
-use umbel_tests::{Answer, PATIENCE};
+use umbel_tests::{Answer, Exchange};
 
 /// Trusts the CA in `ca`, and presents the certificate and key of `identity`.
 pub(super) fn tls(ca: &Path, identity: Option<(&Path, &Path)>) -> Arc<ClientConfig> {
@@ -45,21 +43,9 @@ pub(super) fn https(
     headers: &[(&str, &str)],
     body: &str,
 ) -> Option<Answer> {
-    let socket = TcpStream::connect(server).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.set_nodelay(true).unwrap();
-    let session = ClientConnection::new(Arc::clone(tls), "localhost".try_into().unwrap());
-    let mut stream = StreamOwned::new(session.unwrap(), socket);
-    let mut request = format!("{method} {target} HTTP/1.0\r\nHost: localhost\r\n");
-    for (name, value) in headers {
-        write!(request, "{name}: {value}\r\n").unwrap();
-    }
-    write!(request, "Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = Vec::new();
-    // A server may close without a TLS alert.
-    drop(stream.read_to_end(&mut answer));
-    Answer::parse(&answer)
+    let mut exchange = Exchange::begin(server, tls, (method, target), headers, body.len());
+    exchange.send(body.as_bytes());
+    exchange.try_finish()
 }
 
 /// The `X-Amz-Date` and `Authorization` headers of a request. The query must be sorted and need no escaping.
@@ -91,7 +77,7 @@ pub(super) fn signature(
         let key = hmac::Key::new(hmac::HMAC_SHA256, &tag);
         tag = hmac::sign(&key, part.as_bytes()).as_ref().to_vec();
     }
-    let tag = hex(&tag);
+    let tag = hex::encode(&tag);
     let authorization = format!(
         "AWS4-HMAC-SHA256 Credential={name}/{scope}, SignedHeaders={signed}, Signature={tag}"
     );
@@ -99,11 +85,5 @@ pub(super) fn signature(
 }
 
 pub(super) fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }

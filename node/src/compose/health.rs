@@ -10,14 +10,14 @@ use std::{
 };
 
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::{sync::watch, time::sleep};
-use tokio_util::task::AbortOnDropHandle;
-use umbel_actors::ports::Clock as _;
-use umbel_cluster::Shards;
-use umbel_http::{
-    Instruments, alerts::AlertService, enrolment::Enrolment, port::Check, sites::SiteLinks,
+use tokio::sync::watch;
+use umbel_actors::{
+    ports::Clock as _,
+    tasks::{Next, Task, TaskHandle},
 };
+use umbel_cluster::Shards;
 use umbel_mqtt::broker::Broker;
+use umbel_services::health::{Check, HealthProbes};
 use umbel_storage::{
     log::{GroupLog, Log, LogError},
     state::State,
@@ -25,10 +25,7 @@ use umbel_storage::{
 };
 
 use super::{disk::Disk, process, readiness::Readiness};
-use crate::{
-    authorities::Desk, catalog::Defined, cautions, certificates::CertificateDesk,
-    clock::SystemClock, config::Http, operator::Operations, sites::Sites,
-};
+use crate::{cautions, clock::SystemClock, config::Http};
 
 /// How long a start waits to hear what the sessions of other nodes want.
 const ROUTES_WITHIN: Duration = Duration::from_secs(10);
@@ -77,51 +74,36 @@ impl Health {
         })
     }
 
-    /// What the HTTP edge shows.
-    pub(super) fn instruments(
-        self: &Arc<Self>,
-        operations: Operations,
-        catalog: Defined,
-        (certificates, enrolment, sites): (CertificateDesk, &Arc<Desk>, &Arc<Sites>),
-        alert_service: Arc<dyn AlertService>,
-    ) -> Instruments {
+    /// Says in the log that a node which was started does not serve, and why, and when it does.
+    pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> TaskHandle {
+        let health = Arc::clone(self);
+        let mut is_told = false;
+        let task = Task::new("startup_check").every(LOOK_EVERY);
+        task.spawn_fn(move || {
+            let failing = health.checks().into_iter().filter(|check| !check.ok);
+            let why: Vec<_> = failing.map(|check| check.detail).collect();
+            if why.is_empty() {
+                if is_told {
+                    tracing::info!("ready to serve");
+                }
+                return Next::Stop;
+            }
+            if !is_told && health.started.elapsed() > READY_WITHIN {
+                let why = why.join("; ");
+                tracing::warn!(why, "the node has started but is not ready to serve");
+                is_told = true;
+            }
+            Next::Scheduled
+        })
+    }
+
+    pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
-        Instruments {
+        HealthProbes {
             checks: Box::new(move || checks.checks()),
             warnings: Box::new(|| cautions::of_certificates(SystemClock::start().wall())),
             metrics: Box::new(move || metrics.render()),
-            catalog: Arc::new(catalog),
-            certificates: Arc::new(certificates),
-            enrolment: Some(Arc::clone(enrolment) as Arc<dyn Enrolment>),
-            alert_service: Some(alert_service),
-            site_links: Some(Arc::clone(sites) as Arc<dyn SiteLinks>),
-            operator: Arc::new(operations.clone()),
-            elsewhere: Arc::new(operations),
         }
-    }
-
-    /// Says in the log that a node which was started does not serve, and why, and when it does.
-    pub(super) fn tell_when_it_serves(self: &Arc<Self>) -> AbortOnDropHandle<()> {
-        let health = Arc::clone(self);
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut is_told = false;
-            loop {
-                let failing = health.checks().into_iter().filter(|check| !check.ok);
-                let why: Vec<_> = failing.map(|check| check.detail).collect();
-                if why.is_empty() {
-                    if is_told {
-                        tracing::info!("ready to serve");
-                    }
-                    return;
-                }
-                if !is_told && health.started.elapsed() > READY_WITHIN {
-                    let why = why.join("; ");
-                    tracing::warn!(why, "the node has started but is not ready to serve");
-                    is_told = true;
-                }
-                sleep(LOOK_EVERY).await;
-            }
-        }))
     }
 
     /// Clients can connect from here on.

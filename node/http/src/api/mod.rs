@@ -13,76 +13,54 @@ use axum::{
 };
 use tokio::sync::watch;
 use umbel_core::quota::Quota;
-
-use crate::{
-    audit::Audit,
-    edge,
-    guard::{Gatekeeper, Guard, Principal, Rates, name_requester},
-    limits::Limits,
-    port::Backend,
-    problem::Problem,
-    quota::{ByteRate, Permit, Pool, Requester, Shares},
-    serve::Role,
+use umbel_services::{
+    Services,
+    access::{ByteRate, Permit, Pool, Principal, Rates, Requester, Shares},
+    users::Gatekeeper,
 };
 
-mod alert_preview;
+use self::routes::Route;
+use crate::{
+    audit::Audit,
+    auth::{Guard, name_requester},
+    limits::Limits,
+    problem::Problem,
+    server::{Role, layers, policy::PolicyTable},
+};
+
+pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
+pub(crate) use self::{faces::errors::Dialect, input::Segments};
+
 mod alerts;
 mod audit;
 mod body;
-mod built_in_policies;
 mod cameras;
-mod catalog;
-mod certificate_policies;
+pub(crate) mod catalog;
 mod certificates;
-mod clients;
+pub(crate) mod clients;
 mod cluster;
 mod configurations;
 mod controllers;
-mod csv_preview;
-mod device_certificates;
-mod device_events;
-mod devices;
+pub(crate) mod devices;
 mod diagnostics;
-mod docs;
-pub(crate) mod document;
-mod enrolment;
 mod events;
-mod executions;
 mod faces;
+pub(crate) mod feed;
 mod fleet;
 mod health;
-mod heartbeat;
-mod history;
+pub(crate) mod history;
 mod input;
-mod list_sync;
-mod login;
-mod login_link;
-mod monitoring;
+mod lists;
+mod openapi;
 mod profiles;
-mod provider;
-mod quarantine;
-mod revocation_list;
+mod provisioning;
 mod rollouts;
 mod routes;
-mod security;
-mod sessions;
-mod shadows;
+pub(crate) mod shadows;
 mod sinks;
-mod site_links;
+mod sites;
 mod streams;
-mod usage;
-mod waiting;
-mod zones;
-
-pub(crate) use body::members;
-pub(crate) use enrolment::assign::{assign, check_assignment};
-pub use enrolment::claim::{Declined, claim};
-pub(crate) use faces::errors::Dialect;
-pub(crate) use input::Segments;
-use routes::{Route, routes};
-
-pub use monitoring::monitoring_router;
-pub use waiting::waiting_router;
+mod users;
 
 /// The path of devices. Some routes stand where a device may be that is called so.
 const DEVICES: &str = "/api/v1/devices/";
@@ -90,7 +68,7 @@ const DEVICES: &str = "/api/v1/devices/";
 /// What handlers need.
 #[derive(Clone)]
 struct Context {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     gatekeeper: Arc<dyn Gatekeeper>,
     limits: Arc<Limits>,
     /// Whether this is the listener with TLS.
@@ -100,9 +78,9 @@ struct Context {
     /// Counts of devices, for all who look at the same time.
     summaries: Arc<fleet::Summaries>,
     /// Rollouts as they were when somebody listed them last.
-    rollouts: Arc<rollouts::all::Parsed>,
+    rollouts: Arc<rollouts::overview::Parsed>,
     /// The room for bodies that their handlers read.
-    large: device_events::large::Budget,
+    large: events::large_body::Budget,
     /// One permit per event stream.
     streams: Arc<Pool>,
     /// Event data by device.
@@ -114,25 +92,25 @@ struct Context {
 impl Context {
     /// A slot for an event stream or an export.
     fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
-        self.streams.take(&Requester::of(principal), 1)
+        Ok(self.streams.take(&Requester::of(principal), 1)?)
     }
 }
 
 /// Our API as a router, behind a guard. Event streams end once `stop` holds true.
 pub fn router(
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
     guard: Guard,
     limits: &Limits,
     stop: watch::Receiver<bool>,
 ) -> Router {
-    let audit = Audit::start(Arc::clone(&backend), limits, stop.clone());
+    let audit = Audit::start(Arc::clone(&services), limits, stop.clone());
     let context = Context {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
         gatekeeper: Arc::clone(guard.gatekeeper()),
         is_secure: guard.role() == Role::SecureApi,
-        refusals: Arc::new(Rates::new(enrolment::visit::REFUSALS_PER_MINUTE)),
+        refusals: Arc::new(Rates::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
-        large: device_events::large::Budget::new(limits.quotas.upload_buffer),
+        large: events::large_body::Budget::new(limits.quotas.upload_buffer),
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
             Shares::new(Quota::Streams, limits.quotas.streams),
@@ -147,30 +125,31 @@ pub fn router(
         limits: Arc::new(limits.clone()),
         stop,
     };
-    let router = routes::router(table());
+    let mut policies = PolicyTable::default();
+    let router = routes::router(table(), &mut policies);
     let role = guard.role();
     let with_tls = match role {
         Role::SecureApi => guard
             .recognising(
-                enrolment::est::routes(),
+                routes::router(provisioning::est::routes(), &mut policies),
                 Arc::clone(&audit),
-                Arc::clone(&backend),
+                Arc::clone(&services),
             )
-            .route_layer(middleware::map_response(enrolment::est::in_plain_text))
-            .merge(site_links::exchange()),
+            .route_layer(middleware::map_response(provisioning::est::in_plain_text))
+            .merge(sites::exchange()),
         Role::Api | Role::Camera | Role::Aws | Role::F2Certificates | Role::Monitoring => {
             Router::new()
         },
     };
     let requesters = middleware::map_request_with_state(guard.clone(), name_requester);
     let router = guard
-        .before(router.merge(faces::undescribed()), audit, backend)
-        .route("/api/openapi.json", get(document::get))
-        .route("/api/problems/{slug}", get(docs::explain))
+        .before(router, audit, services)
+        .route("/api/openapi.json", get(openapi::get))
+        .route("/api/problems/{slug}", get(openapi::problems::explain))
         .merge(with_tls)
         .merge(crate::console::routes(role))
         .with_state(context);
-    let router = edge::around(router, role, limits);
+    let router = layers::around(router, policies, role, limits);
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // Before the routes are looked at.
     Router::new()
@@ -217,138 +196,70 @@ fn device_called_like_a_route(request: &Request) -> Option<&'static str> {
     (!is_route).then_some(device)
 }
 
-/// Lists every route that the OpenAPI document describes.
-fn table() -> Vec<Route> {
-    let groups = [
-        routes![
-            devices::list::list,
-            devices::counts::count,
-            devices::counts::counts
-        ],
-        of_sites(),
-        routes![
-            devices::get,
-            devices::put,
-            devices::patch,
-            devices::delete,
-            shadows::list,
-            shadows::get,
-            shadows::put,
-            shadows::patch,
-            shadows::delete
-        ],
-        diagnostics::routes(),
-        routes![
-            clients::list,
-            clients::get,
-            clients::subscriptions,
-            clients::kick
-        ],
-        of_new_and_broken_devices(),
-        of_the_fleet(),
-        catalog::routes(),
-        cameras::routes(),
-        controllers::routes(),
-        sinks::routes(),
-        streams::routes(),
-        profiles::routes(),
-        rollouts::routes(),
-        executions::routes(),
+/// Lists the routes of all features.
+pub(crate) fn table() -> Vec<Route> {
+    let features = [
         alerts::routes(),
-        routes![alert_preview::preview, built_in_policies::list],
-        history::routes(),
-        device_events::routes(),
+        audit::routes(),
+        cameras::routes(),
+        catalog::routes(),
+        certificates::routes(),
+        clients::routes(),
+        cluster::routes(),
+        configurations::routes(),
+        controllers::routes(),
+        devices::routes(),
+        diagnostics::routes(),
+        events::routes(),
         faces::routes(),
-        of_certificates(),
-        of_configurations(),
-        of_the_cluster(),
-        of_people(),
-        routes![health::livez, health::readyz, health::metrics],
+        feed::routes(),
+        fleet::routes(),
+        health::routes(),
+        history::routes(),
+        lists::routes(),
+        profiles::routes(),
+        provisioning::routes(),
+        rollouts::routes(),
+        shadows::routes(),
+        sinks::routes(),
+        sites::routes(),
+        streams::routes(),
+        users::routes(),
     ];
-    groups.into_iter().flatten().collect()
+    features.into_iter().flatten().collect()
 }
 
-fn of_certificates() -> Vec<Route> {
-    routes![
-        certificates::list,
-        certificates::register,
-        certificates::expiry,
-        certificates::get,
-        certificates::delete,
-        certificates::revoke,
-        certificates::deactivate,
-        certificates::activate,
-        certificate_policies::attach,
-        certificate_policies::detach,
-        revocation_list::get,
-        device_certificates::list,
-        device_certificates::revoke,
-        device_certificates::readmit
-    ]
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::policy::prelude::*;
 
-fn of_the_fleet() -> Vec<Route> {
-    routes![events::stream, events::digest::stream, fleet::get]
-}
+    #[test]
+    fn undeclared_routes_have_no_policy() {
+        let mut policies = PolicyTable::default();
+        drop(routes::router(table(), &mut policies));
+        assert!(policies.get(&Method::GET, "/api/v1/secrets").is_none());
+        assert!(
+            policies
+                .get(&Method::POST, "/api/v1/devices/{id}")
+                .is_none()
+        );
+        assert!(
+            policies
+                .get(&Method::HEAD, "/api/v1/devices/{id}")
+                .is_some()
+        );
+        let roles = policies.get(&Method::PUT, "/api/v1/roles/{name}").unwrap();
+        assert_eq!(roles.permission, Scoped(Catalog(Kind::Role), Write));
+        assert_eq!(roles.audit, Some(("role", "change").into()));
+        assert!(!roles.open_to_network);
+    }
 
-fn of_sites() -> Vec<Route> {
-    let groups = [
-        list_sync::routes(),
-        site_links::routes(),
-        routes![zones::list, devices::map::get],
-    ];
-    groups.into_iter().flatten().collect()
-}
-
-fn of_configurations() -> Vec<Route> {
-    routes![configurations::get, configurations::progress]
-}
-
-fn of_new_and_broken_devices() -> Vec<Route> {
-    routes![
-        enrolment::register::register,
-        enrolment::issue::issue,
-        csv_preview::preview,
-        enrolment::log::list,
-        enrolment::trial::attempt,
-        heartbeat::send,
-        quarantine::list,
-        quarantine::release
-    ]
-}
-
-fn of_people() -> Vec<Route> {
-    routes![
-        login::login,
-        login_link::methods,
-        login_link::login,
-        provider::authorize,
-        provider::callback,
-        login::logout,
-        login::me,
-        login::change_password,
-        sessions::list,
-        sessions::end,
-        sessions::list_all,
-        sessions::end_any,
-        audit::list
-    ]
-}
-
-fn of_the_cluster() -> Vec<Route> {
-    routes![
-        cluster::get,
-        cluster::nodes,
-        usage::get,
-        cluster::drain,
-        cluster::undrain,
-        cluster::remove,
-        cluster::shards,
-        cluster::transfer,
-        cluster::create_token,
-        cluster::rotate_gossip_key,
-        cluster::set_replace_after,
-        cluster::backup,
-        cluster::backup_with_keys
-    ]
+    #[test]
+    fn no_route_is_added_to_those_open_to_the_network() {
+        let open = table()
+            .into_iter()
+            .filter(|route| route.policy.open_to_network);
+        assert_eq!(open.count(), 26);
+    }
 }

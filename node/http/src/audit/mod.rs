@@ -1,13 +1,13 @@
 //! The audit log: each request that changes something, and each that was refused, becomes an entry.
 //!
 //! The layer stands where it is known who asks, and not yet whether they may: so it sees refusals, too. A handler puts a
-//! [`Change`] into the extensions of its answer, which says what was changed; [`act`] knows from the route what the request is
+//! [`Change`] into the extensions of its answer, which says what was changed; [`action`] knows from the route what the request is
 //! about, and [`journal`] makes the entry durable. What rules an entry follows is core's.
 
-mod act;
+mod action;
 mod change;
-mod enrolment;
-mod journal;
+mod policies;
+mod provisioning;
 mod resource;
 mod stream;
 
@@ -18,7 +18,7 @@ use std::{
 };
 
 use axum::{
-    extract::{MatchedPath, RawPathParams, Request, State, rejection::RawPathParamsRejection},
+    extract::{RawPathParams, Request, State, rejection::RawPathParamsRejection},
     http::StatusCode,
     middleware::Next,
     response::Response,
@@ -29,20 +29,23 @@ use umbel_core::{
     audit::{Entry, Proof},
     quota::Quota,
 };
+use umbel_services::{
+    Services,
+    access::{self, ByteRate, Principal, Requester, Share},
+    audit::Journal,
+};
 
-pub(crate) use act::singular;
-pub(crate) use change::{About, Change};
-pub(crate) use stream::Streamed;
-
-use self::{act::Act, journal::Journal};
+use self::action::Act;
+pub(crate) use self::policies::policy_change;
+pub(crate) use self::{
+    action::singular,
+    change::{About, Change},
+    stream::Streamed,
+};
 use crate::{
-    edge::RequestId,
-    guard::{self, Principal},
     limits::Limits,
-    port::Backend,
     problem::{Kind, Problem},
-    quota::{ByteRate, Requester, Share},
-    serve::Origin,
+    server::{Origin, layers::RequestId},
 };
 
 /// What the layer needs.
@@ -57,14 +60,14 @@ pub(crate) struct Audit {
 impl Audit {
     /// Keeps what cannot be written at once, until `stop` holds true.
     pub(crate) fn start(
-        backend: Arc<dyn Backend>,
+        services: Arc<Services>,
         limits: &Limits,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let reserves = limits.quotas.reserved_requests.saturating_mul(2);
         let slots = limits.requests_max.saturating_add(reserves);
         Arc::new(Self {
-            journal: Journal::start(backend, stop),
+            journal: Journal::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             rate: ByteRate::new(
                 Quota::AuditBytes,
@@ -95,7 +98,6 @@ impl Audit {
 /// Has a request answered, and answers its client once there is an entry of it.
 pub(crate) async fn record(
     State(audit): State<Arc<Audit>>,
-    path: MatchedPath,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     request: Request,
     next: Next,
@@ -103,7 +105,7 @@ pub(crate) async fn record(
     // A path that cannot be read is the handler's to refuse.
     let act = segments
         .ok()
-        .and_then(|segments| Act::of(&request, path.as_str(), &segments));
+        .and_then(|segments| Act::of(&request, &segments));
     let Some(act) = act else {
         return Ok(next.run(request).await);
     };
@@ -115,21 +117,21 @@ pub(crate) async fn record(
     let asked = asked(&request);
     let before = act
         .resource(None)
-        .and_then(|(kind, name)| resource::look(audit.journal.backend(), kind, name));
+        .and_then(|(kind, name)| resource::look(audit.journal.services(), kind, name));
     // A task of its own: whoever hangs up after the request must not leave a change without an entry.
     let answered = tokio::spawn(async move {
         let _held = (permit, share);
         let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut answer
             && response.status().is_success()
-            && let made = act::made(response)
+            && let made = action::made(response)
             && let Some((kind, name)) = act.resource(made.as_deref())
         {
-            let after = resource::look(audit.journal.backend(), kind, name);
+            let after = resource::look(audit.journal.services(), kind, name);
             resource::tell(response, before.as_ref(), after.as_ref());
         }
         if let (Ok(response), Some(door)) = (&mut answer, act.door) {
-            enrolment::tell(response, door);
+            provisioning::tell(response, door);
         }
         let nothing = Response::default();
         let (status, told) = match &answer {
@@ -227,12 +229,12 @@ fn asked(request: &Request) -> Entry {
     }
 }
 
-fn proof(by: &guard::Proof) -> Proof {
+fn proof(by: &access::Proof) -> Proof {
     match by {
-        guard::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
-        guard::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
-        guard::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
-        guard::Proof::Local => Proof::Local,
-        guard::Proof::Nothing => Proof::Nothing,
+        access::Proof::Session(id) => Proof::Session(id.as_str().to_owned()),
+        access::Proof::Token(name) => Proof::Token(name.as_str().to_owned()),
+        access::Proof::Certificate(device) => Proof::Certificate(device.as_str().to_owned()),
+        access::Proof::Local => Proof::Local,
+        access::Proof::Nothing => Proof::Nothing,
     }
 }

@@ -12,72 +12,67 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{any, get, post},
 };
-use rustls::pki_types::CertificateDer;
-use umbel_actors::Refused;
+use umbel_services::{Services, identity::AccessControl};
 
+use self::{error::Exception, rollouts::jobs_data};
 use crate::{
-    edge,
     limits::Limits,
-    port::{Backend, BoxFuture},
-    serve::{Peer, Role},
+    server::{Peer, Role, layers, policy::PolicyTable},
 };
 
+pub use self::control::Control;
+pub(crate) use self::error::AwsError;
+
+mod call;
+mod catalog;
+mod certificates;
 mod connections;
 mod control;
+mod endpoint;
 mod error;
+mod event_configurations;
+mod groups;
+mod index;
 mod input;
-mod jobs;
+mod names;
+mod pagination;
+mod policies;
+mod provisioning;
 mod publish;
 mod retained;
-mod rights;
+mod rollouts;
+mod routes;
 mod shadows;
 mod signature;
-
-pub use control::Control;
-pub(crate) use control::{ACTS, registry_events};
-pub(crate) use error::AwsError;
-pub use rights::Caller;
-
-use error::Exception;
-
-/// Tells who a client certificate speaks for.
-pub trait Identify: Send + Sync + 'static {
-    /// The caller, `None` if its certificate is no longer good or its device is not admitted; asked for every request. The
-    /// chain, leaf first, was verified when its TLS session began.
-    fn identify<'a>(
-        &'a self,
-        certificates: &'a [CertificateDer<'static>],
-    ) -> BoxFuture<'a, Result<Option<Caller>, Refused>>;
-}
+mod tags;
+mod thing_types;
+mod things;
+mod wire;
 
 /// What handlers need.
 #[derive(Clone)]
 struct Plane {
-    backend: Arc<dyn Backend>,
+    services: Arc<Services>,
 }
 
 /// The data plane as a router, for whoever shows a certificate that `identify` knows; and the control plane, if there is to be
 /// one.
-pub fn aws_router(
-    backend: Arc<dyn Backend>,
-    identify: Arc<dyn Identify>,
-    control: Option<Control>,
-    limits: &Limits,
-) -> Router {
+pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Limits) -> Router {
     let plane = Plane {
-        backend: Arc::clone(&backend),
+        services: Arc::clone(&services),
     };
-    let authenticate = middleware::from_fn_with_state(identify, authenticate);
-    let jobs = any(jobs::by_certificate)
+    let authenticate = middleware::from_fn_with_state(Arc::clone(&services.identity), authenticate);
+    let jobs = any(jobs_data::by_certificate)
         .layer(authenticate.clone())
         .with_state(plane.clone());
+    let mut policies = PolicyTable::default();
     let jobs_and_control = match control {
         Some(control) => control
-            .router(backend, limits)
-            .route_layer(middleware::from_fn_with_state(jobs, jobs::divert)),
+            .router(services, limits, &mut policies)
+            .route_layer(middleware::from_fn_with_state(jobs, jobs_data::divert)),
         None => Router::new()
-            .route(jobs::ALL, jobs.clone())
-            .route(jobs::ONE, jobs),
+            .route(jobs_data::ALL, jobs.clone())
+            .route(jobs_data::ONE, jobs),
     };
     let router = Router::new()
         .route(
@@ -105,7 +100,7 @@ pub fn aws_router(
         .route_layer(authenticate)
         .with_state(plane)
         .merge(jobs_and_control);
-    edge::around(router, Role::Aws, limits)
+    layers::around(router, policies, Role::Aws, limits)
 }
 
 /// What a signed request hears whose path is none of ours. `ResourceNotFoundException` would tell a script that what it wants to
@@ -119,7 +114,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
 
 /// Puts the [`Caller`] where handlers find it.
 async fn authenticate(
-    State(identify): State<Arc<dyn Identify>>,
+    State(identify): State<Arc<AccessControl>>,
     peer: Option<Extension<Peer>>,
     mut request: Request,
     next: Next,

@@ -1,4 +1,4 @@
-//! The whole HTTP edge, against a backend of a few maps.
+//! The HTTP adapters, against real services in memory.
 
 #![expect(
     unreachable_pub,
@@ -26,7 +26,7 @@ mod console;
 mod described;
 mod form_hints;
 mod guard;
-mod memory;
+mod node;
 mod real;
 mod refusals;
 mod servers;

@@ -17,22 +17,24 @@ use umbel_core::{
     event::{Confidence, Event, EventId, Filter},
     time::Timestamp,
 };
+use umbel_services::{
+    access::Scope,
+    cameras::{RECORDING_FILE, UPLOADED_AS},
+    events::EventService,
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::media;
 use crate::{
     api::{
         Context, body,
-        docs::{Always, OnChange},
         history::input::time,
         input::Parameters,
+        openapi::problems::{Always, OnChange},
     },
     audit::Change,
-    camera_port::{RECORDING_FILE, UPLOADED_AS},
-    events::Events,
-    guard::Scope,
     problem::Problem,
-    time::Moment,
 };
 
 const LIMIT_DEFAULT: usize = 50;
@@ -71,39 +73,34 @@ struct CameraEvent {
     recording_url: Option<String>,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Wanted {
     /// Only events of this camera. An empty value matches all cameras.
-    #[param(required = false)]
-    camera_id: String,
+    camera_id: Option<String>,
     /// Only events with this ID.
-    #[param(required = false)]
-    event_id: String,
+    event_id: Option<String>,
     /// Only events of exactly this type.
-    #[param(required = false)]
-    activity_type: String,
+    activity_type: Option<String>,
     /// Only events at or after this time.
-    #[param(required = false)]
-    from: String,
+    from: Option<String>,
     /// Only events before this time.
-    #[param(required = false)]
-    to: String,
+    to: Option<String>,
     /// Maximum number of events to return.
-    #[param(minimum = 1, maximum = 1000, default = 50, required = false)]
-    limit: u16,
+    #[param(value_type = u16, minimum = 1, maximum = 1000, default = 50, required = false)]
+    limit: Option<String>,
     /// The cursor from the `Link` header of the previous page.
-    #[param(required = false)]
-    cursor: String,
+    #[expect(dead_code, reason = "`Parameters::after` parses it")]
+    cursor: Option<String>,
 }
 
 /// List camera events.
 ///
 /// Newest first. Includes events that have not ended.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/events",
+    permission = Scoped(Events, Read),
     operation_id = "listCameraEvents",
     tag = "cameras",
     params(Wanted),
@@ -118,19 +115,8 @@ pub(super) async fn list(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let single = [
-        "camera_id",
-        "event_id",
-        "activity_type",
-        "from",
-        "to",
-        "limit",
-        "cursor",
-    ];
-    parameters.only(&single, &[])?;
-    let (backend, said) = (&context.backend, |name| {
-        parameters.one(name).filter(|text| !text.is_empty())
-    });
+    parameters.reject_repeats()?;
+    let services = &context.services;
     let invalid = |name: &str| {
         Problem::invalid(
             format!("query:{name}"),
@@ -138,28 +124,52 @@ pub(super) async fn list(
             format!("`{name}` is not a valid ID"),
         )
     };
+    let query: Wanted = parameters.parse()?;
     let filter = Filter {
-        device: said("camera_id")
+        device: query
+            .camera_id
+            .as_deref()
+            .filter(|text| !text.is_empty())
             .map(super::id)
             .transpose()
             .map_err(|_no_id| invalid("camera_id"))?,
-        id: said("event_id")
+        id: query
+            .event_id
+            .as_deref()
+            .filter(|text| !text.is_empty())
             .map(EventId::parse)
             .transpose()
             .map_err(|_no_id| invalid("event_id"))?,
-        kind: said("activity_type").map(str::to_owned),
-        since: time(&parameters, "from", backend.now())?,
-        until: time(&parameters, "to", backend.now())?,
+        kind: query
+            .activity_type
+            .as_deref()
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned),
+        since: time(
+            &parameters,
+            ("from", query.from.as_deref()),
+            services.clock.wall(),
+        )?,
+        until: time(
+            &parameters,
+            ("to", query.to.as_deref()),
+            services.clock.wall(),
+        )?,
         devices: super::cameras(&scope).query,
         person: None,
     };
-    let limit = parameters
-        .one("limit")
+    let limit = query
+        .limit
+        .as_deref()
         .map_or(Ok(LIMIT_DEFAULT), |_| parameters.limit())?;
     let before = parameters.after(|key| key.parse().ok())?;
-    let page = backend.event_store()?.list(filter, before, limit).await?;
+    let page = services
+        .fleet
+        .event_store()?
+        .list(filter, before, limit)
+        .await?;
     let ids: BTreeSet<_> = page.events.iter().map(|event| &event.device).collect();
-    let asked: Vec<_> = ids.iter().map(|id| backend.device(id)).collect();
+    let asked: Vec<_> = ids.iter().map(|id| services.devices.get(id)).collect();
     let devices: Vec<_> = stream::iter(asked).buffered(AT_ONCE).try_collect().await?;
     let names = devices.iter().flatten().map(|one| {
         (
@@ -263,9 +273,11 @@ struct CleanedUp {
 }
 
 /// Delete old camera events with their pictures and recordings.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/admin/cleanup",
+    permission = Scoped(Events, Delete),
+    audit = ("event", "purge"),
     operation_id = "cleanUpCameraEvents",
     tag = "cameras",
     request_body(content = Option<Cleanup>),
@@ -290,8 +302,9 @@ pub(super) async fn cleanup(
         ));
     }
     let until = context
-        .backend
-        .now()
+        .services
+        .clock
+        .wall()
         .millis()
         .saturating_sub(u64::from(days) * 86_400_000);
     let until = Timestamp::from_millis(until);
@@ -300,7 +313,7 @@ pub(super) async fn cleanup(
         devices: super::cameras(&scope).query,
         ..Filter::default()
     };
-    let events = Events::of(context.backend.as_ref())?;
+    let events = EventService::of(&context.services)?;
     // A camera whose clock is behind would lose today's recordings.
     let is_old = move |event: &Event| event.received_at < until;
     let deleted = events.store.delete_where(filter, is_old, dry_run).await?;

@@ -17,6 +17,7 @@ use umbel_core::{
     device::Presence,
     json::{Json as Member, Members},
 };
+use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
 
 use super::list::shadow;
@@ -24,11 +25,10 @@ use crate::{
     api::{
         Context, body,
         catalog::read,
-        docs::{OnChange, OnOne},
         input::Segments,
+        openapi::problems::{OnChange, OnOne},
     },
     audit::{About, Change},
-    guard::{Principal, Scope},
     problem::{Kind, Problem},
 };
 
@@ -79,9 +79,11 @@ pub(super) struct CameraSettings {
 /// Set the mode of a camera.
 ///
 /// Umbel resends the mode whenever the camera connects.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/mode/{id}/{mode}",
+    permission = Scoped(Devices, Write),
+    audit = ("mode", "change"),
     operation_id = "setCameraMode",
     tag = "cameras",
     params(ModePath),
@@ -104,16 +106,18 @@ async fn after_last_report(context: &Context, id: &str) {
     let Some(id) = camera::id(id) else { return };
     let shadow = shadow(context, &id).await.unwrap_or_default();
     let reported = shadow.pointer("/metadata/reported/mode/timestamp");
-    let now = context.backend.now();
+    let now = context.services.clock.wall();
     if reported.and_then(Value::as_u64) == Some(now.seconds()) {
         sleep(Duration::from_millis(1000 - now.millis() % 1000)).await;
     }
 }
 
 /// Reboot a camera.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/reboot/{id}",
+    permission = Scoped(Devices, Write),
+    audit = ("camera", "reboot"),
     operation_id = "rebootCamera",
     tag = "cameras",
     params(CameraPath),
@@ -138,9 +142,11 @@ pub(super) async fn reboot(
 /// Update the settings of a camera.
 ///
 /// Omitted settings keep their values. Umbel sends all settings now and whenever the camera connects.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/control/settings/{id}",
+    permission = Scoped(Devices, Write),
+    audit = ("camera", "configure"),
     operation_id = "changeCameraSettings",
     tag = "cameras",
     params(CameraPath),
@@ -160,9 +166,10 @@ pub(super) async fn change_settings(
 }
 
 /// Get the settings of a camera.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/control/settings/{id}",
+    permission = Scoped(Shadows, Read),
     operation_id = "getCameraSettings",
     tag = "cameras",
     params(CameraPath),
@@ -202,7 +209,8 @@ async fn order(
     let camera = super::camera(context, scope, &id).await.map_err(ours)?;
     let ordered = async {
         context
-            .backend
+            .services
+            .fleet
             .executions()?
             .order(&id, command, parameters, &principal.name)
             .await

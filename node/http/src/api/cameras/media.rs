@@ -11,17 +11,17 @@ use umbel_core::{
     event::{Event, EventId, Filter},
     json::shown,
 };
+use umbel_services::{access::Scope, events::EventService};
 
 use crate::{
     api::{
         Context,
-        docs::OnOne,
+        events::download,
         input::{Parameters, Segments},
+        openapi::problems::OnOne,
     },
-    edge,
-    events::Events,
-    guard::Scope,
     problem::Problem,
+    server::layers,
 };
 
 /// How the name of a playlist ends.
@@ -43,18 +43,16 @@ pub(super) struct SegmentPath {
     segment: String,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `Parameters` reads")]
 struct Whose {
     /// The camera ID. Default: the first camera that used this event ID.
-    #[param(required = false)]
-    camera_id: String,
+    camera_id: Option<String>,
 }
 
 /// The path of something of an event.
 pub(super) fn address(what: &str, event: &EventId) -> String {
-    format!("/api/media/{what}/{}", edge::segment(event.as_str()))
+    format!("/api/media/{what}/{}", layers::segment(event.as_str()))
 }
 
 fn segments(event: &Event) -> Vec<(u64, &str)> {
@@ -80,11 +78,15 @@ async fn find(
     id: &str,
     (has, what): Need,
 ) -> Result<Event, Problem> {
-    parameters.only(&["camera_id"], &[])?;
+    parameters.reject_repeats()?;
     let missing = || Problem::not_found(what, &shown(id));
     let id = EventId::parse(id).map_err(|_no_id| missing())?;
-    let (store, devices) = (context.backend.event_store()?, super::cameras(scope).query);
-    let found = if let Some(camera) = parameters.one("camera_id") {
+    let (store, devices) = (
+        context.services.fleet.event_store()?,
+        super::cameras(scope).query,
+    );
+    let query: Whose = parameters.parse()?;
+    let found = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
             device: Some(super::id(camera)?),
             id: Some(id),
@@ -106,15 +108,14 @@ async fn respond(
 ) -> Result<Response, Problem> {
     let attachment = event.known.attachments.get(name);
     let attachment = attachment.ok_or_else(|| Problem::not_found("file", &shown(name)))?;
-    Events::of(context.backend.as_ref())?
-        .respond(attachment, headers)
-        .await
+    download::respond(&EventService::of(&context.services)?, attachment, headers).await
 }
 
 /// Get the thumbnail of a camera event.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/thumbnail/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraThumbnail",
     tag = "cameras",
     params(EventPath, Whose),
@@ -146,9 +147,10 @@ pub(super) async fn thumbnail(
 /// Get the recording of a camera event as an HLS playlist.
 ///
 /// The playlist uses the highest resolution that was uploaded.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/playlist/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraPlaylist",
     tag = "cameras",
     params(EventPath, Whose),
@@ -162,8 +164,10 @@ pub(super) async fn playlist(
 ) -> Result<Response, Problem> {
     let id = event.strip_suffix(PLAYLIST).unwrap_or(&event);
     let event = find(&context, &scope, &parameters, id, RECORDING).await?;
-    let whose = parameters
-        .one("camera_id")
+    let query: Whose = parameters.parse()?;
+    let whose = query
+        .camera_id
+        .as_deref()
         .map(|_| format!("?camera_id={}", event.device));
     let (whose, known) = (whose.unwrap_or_default(), &event.known);
     let key = known
@@ -184,9 +188,10 @@ pub(super) async fn playlist(
 }
 
 /// Get the AES-128 key of a recording.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/key/{event}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraKey",
     tag = "cameras",
     params(EventPath, Whose),
@@ -211,9 +216,10 @@ pub(super) async fn key(
 /// Get a segment of a recording.
 ///
 /// The segment is encrypted in CBC mode with an all-zero IV.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/media/segment/{event}/{segment}",
+    permission = Scoped(Events, Read),
     operation_id = "getCameraSegment",
     tag = "cameras",
     params(SegmentPath, Whose),

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{MetadataRow, Tables, invalid, table};
 use crate::{
-    api::{body, docs::OnChange, input::Parameters},
+    api::{body, input::Parameters, openapi::problems::OnChange},
     audit::Change,
     problem::{Kind, Problem},
 };
@@ -36,19 +36,15 @@ const BYTES_MAX: usize = 8 << 20;
 /// Imports that are in memory as rows, which take many times the room of their text.
 static AT_ONCE: Semaphore = Semaphore::const_new(2);
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `import` reads")]
 struct How {
     /// Validate and count the rows without changing anything.
     #[param(required = false)]
     dry_run: bool,
     /// The table of a CSV file, if its columns do not identify it.
-    #[param(
-        required = false,
-        pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$"
-    )]
-    table: String,
+    #[param(pattern = "^(devicetypes|devicetemplates|datapoints|devices|connectors|pins)$")]
+    table: Option<String>,
 }
 
 /// The result of an import or its dry run.
@@ -78,9 +74,12 @@ struct RowCounts {
 /// Adds rows and replaces rows with the same ID. Other rows are kept. If any row is invalid, nothing changes, and `errors` names
 /// the table, row and column. The import is idempotent, so repeat it to complete an interrupted one. The limits are 20,000 rows
 /// and 8 MiB.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/controller-metadata",
+    permission = Scoped(Devices, Write),
+    audit = ("controller-metadata", "import"),
+    streamed_body,
     operation_id = "importControllerMetadata",
     tag = "controllers",
     params(How),
@@ -97,10 +96,12 @@ pub(super) async fn import(
     headers: HeaderMap,
     body: Body,
 ) -> Result<(Extension<Change>, Json<MetadataImported>), Problem> {
-    parameters.only(&["dry_run", "table"], &[])?;
-    let dry_run = parameters.flag("dry_run")?;
-    let named = parameters
-        .one("table")
+    parameters.reject_repeats()?;
+    let query: How = parameters.parse()?;
+    let dry_run = query.dry_run;
+    let named = query
+        .table
+        .as_deref()
         .map(|name| table("query:table", name));
     let name = named.transpose()?.map_or("the body", |table| table.name());
     let _turn = AT_ONCE.acquire().await;

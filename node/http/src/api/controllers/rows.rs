@@ -12,8 +12,8 @@ use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, table};
 use crate::{
     api::{
         body::{self, Shape},
-        docs::{Always, OnChange, OnOne},
         input::{Paging, Parameters, Segments},
+        openapi::problems::{Always, OnChange, OnOne},
     },
     audit::Change,
     problem::{Kind, Problem},
@@ -78,9 +78,10 @@ struct MetadataPage {
 /// List the rows of a metadata table.
 ///
 /// The rows of one controller or template stay on one page, so a page can have more than `limit` rows.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/controller-metadata/{table}",
+    permission = Scoped(Devices, Read),
     operation_id = "listMetadataRows",
     tag = "controllers",
     params(TablePath, Paging),
@@ -95,7 +96,7 @@ pub(super) async fn list(
     Segments(path): Segments<TablePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["limit", "cursor"], &[])?;
+    parameters.reject_repeats()?;
     let (table, limit) = (table("path:table", &path.table)?, parameters.limit()?);
     let after = parameters.after(|id| id.parse().ok().filter(|id| *id >= 0))?;
     let mut scan = tables.store.scan(table, after);
@@ -122,9 +123,10 @@ pub(super) async fn list(
 }
 
 /// Get a metadata row.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Read),
     operation_id = "getMetadataRow",
     tag = "controllers",
     params(RowPath),
@@ -144,9 +146,11 @@ pub(super) async fn get(
 /// Create or replace a metadata row.
 ///
 /// Omitted columns become null. All nodes use the row from the next frame on.
-#[utoipa::path(
+#[umbel_macros::route(
     put,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Write),
+    audit = ("controller-metadata", "change"),
     operation_id = "putMetadataRow",
     tag = "controllers",
     params(RowPath),
@@ -186,9 +190,11 @@ pub(super) async fn put(
 ///
 /// Also deletes the data points of a template, the connectors of a controller or the pins of a connector. Deleting a sensor
 /// clears its pins and removes it from the registry.
-#[utoipa::path(
+#[umbel_macros::route(
     delete,
     path = "/api/v1/controller-metadata/{table}/{row}",
+    permission = Scoped(Devices, Delete),
+    audit = ("controller-metadata", "delete"),
     operation_id = "deleteMetadataRow",
     tag = "controllers",
     params(RowPath),

@@ -6,14 +6,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_actors::Counted;
+use umbel_services::access::Scope;
 
 use super::{
-    super::{Context, docs::Always, input::Parameters},
+    super::{Context, input::Parameters},
+    count_model::{DeviceCount, DeviceCounts},
     filter::{Which, filter},
 };
 use crate::{
-    guard::Scope,
-    model::{DeviceCount, DeviceCounts},
+    api::openapi::problems::Always,
     problem::{Kind, Problem},
 };
 
@@ -55,48 +56,56 @@ struct By {
 }
 
 /// Count devices.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/count",
+    permission = Scoped(Devices, Read),
     operation_id = "countDevices",
     tag = "devices",
     params(Counting, Which),
     responses((status = 200, description = "The number of devices", body = DeviceCount), Always)
 )]
-pub(in crate::api) async fn count(
+pub(crate) async fn count(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = scope.narrow(filter(&parameters, &[], context.backend.catalog())?);
-    let counted = known(context.backend.tally(filter, None).await?)?;
+    let filter = scope.narrow(filter(&parameters, &context.services.catalog)?);
+    let counted = known(context.services.devices.tally(filter, None).await?)?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
 /// Count devices by the value of a field.
 ///
 /// The most frequent value comes first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/counts",
+    permission = Scoped(Devices, Read),
     operation_id = "countDevicesBy",
     tag = "devices",
     params(By, Which),
     responses((status = 200, description = "The number of devices per value", body = DeviceCounts), Always)
 )]
-pub(in crate::api) async fn counts(
+pub(crate) async fn counts(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let catalog = context.backend.catalog();
-    let filter = scope.narrow(filter(&parameters, &["by", "limit"], catalog)?);
+    let catalog = &context.services.catalog;
+    let filter = scope.narrow(filter(&parameters, catalog)?);
     let by = parameters.one("by").unwrap_or_default();
     catalog
         .countable(by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
     let limit = parameters.limit()?;
-    let counted = known(context.backend.tally(filter, Some(by.to_owned())).await?)?;
+    let counted = known(
+        context
+            .services
+            .devices
+            .tally(filter, Some(by.to_owned()))
+            .await?,
+    )?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())
 }
 

@@ -3,20 +3,19 @@
 use axum::{extract::State, response::Response};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{ids::DeviceId, index::Sort, query::Query};
+use umbel_services::{Services, access::Scope};
 
 use super::{
     super::{
         Context,
-        docs::Always,
         input::{Paging, Parameters},
     },
     filter::{Wanted, Which, filter_beside},
+    model::Devices,
     with_block,
 };
 use crate::{
-    guard::Scope,
-    model::Devices,
-    port::Backend,
+    api::openapi::problems::Always,
     problem::{Kind, Problem},
 };
 
@@ -24,29 +23,26 @@ use crate::{
 const IDS_MAX: usize = 100;
 
 /// Selection and order of the device list.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `list` reads")]
 struct ListOptions {
     /// Only devices with one of these IDs. IDs are case-sensitive.
     #[param(required = false, max_items = 100)]
     id: Vec<String>,
     /// The field to sort by: `id`, `since`, `last_seen`, `site`, `type` or `state`. A leading `-` sorts in descending order.
     /// Devices that lack the field come last. Ties are sorted by ID.
-    #[param(
-        required = false,
-        default = "id",
-        pattern = "^-?(id|since|last_seen|site|type|state)$"
-    )]
-    sort: String,
+    #[param(default = "id", pattern = "^-?(id|since|last_seen|site|type|state)$")]
+    sort: Option<String>,
 }
 
 /// List devices.
 ///
 /// Sorted by ID, unless `sort` is set. A page can have fewer than `limit` items and still have a `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices",
+    permission = Scoped(Devices, Read),
+    open_to_network,
     operation_id = "listDevices",
     tag = "devices",
     params(Which, Wanted, ListOptions, Paging),
@@ -57,19 +53,18 @@ struct ListOptions {
         Always
     )
 )]
-pub(in crate::api) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let own = ["limit", "cursor", "sort"];
-    let mut filter = filter_beside(&parameters, (&own, &["id"]), backend.catalog())?;
+    let services = &context.services;
+    let mut filter = filter_beside(&parameters, &["id"], &services.catalog)?;
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
         filter = filter.among(&Query::any_id(&ids).map_err(invalid_id)?);
     }
-    let (mut devices, next) = read_page(backend, scope.narrow(filter), &parameters).await?;
+    let (mut devices, next) = read_page(services, scope.narrow(filter), &parameters).await?;
     // The query also matches IDs that differ in case.
     let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
     devices.retain(|device| scope.has(device) && is_selected(device.id.as_str()));
@@ -83,13 +78,14 @@ pub(in crate::api) async fn list(
 }
 
 fn selected_ids(parameters: &Parameters) -> Result<Vec<DeviceId>, Problem> {
-    let count = parameters.all("id").count();
+    let query: ListOptions = parameters.parse()?;
+    let count = query.id.len();
     if count > IDS_MAX {
         let detail = format!("a request can have at most {IDS_MAX} IDs, but this one has {count}");
         return Err(Problem::invalid("query:id", "too-many", detail));
     }
     let parse = |id| DeviceId::parse(id).map_err(|error| invalid_id(error.to_string()));
-    parameters.all("id").map(parse).collect()
+    query.id.iter().map(String::as_str).map(parse).collect()
 }
 
 fn invalid_id(detail: String) -> Problem {
@@ -98,19 +94,25 @@ fn invalid_id(detail: String) -> Problem {
 
 /// Returns the devices and the key for the next cursor.
 async fn read_page(
-    backend: &dyn Backend,
+    services: &Services,
     filter: Filter,
     parameters: &Parameters,
 ) -> Result<(Vec<DeviceView>, Option<String>), Problem> {
-    let sort = parameters.one("sort").unwrap_or("id").parse::<Sort>();
+    let query: ListOptions = parameters.parse()?;
+    let sort = query.sort.as_deref().unwrap_or("id").parse::<Sort>();
     let sort = sort.map_err(|detail| Problem::invalid("query:sort", "unknown", detail))?;
     if sort == Sort::default() {
         let after = parameters.after(|key| DeviceId::parse(key).ok())?;
-        let page = backend.devices(filter, after, parameters.limit()?).await?;
+        let page = services
+            .devices
+            .list(filter, after, parameters.limit()?)
+            .await?;
         return Ok((page.devices, page.next.map(|id| id.to_string())));
     }
     let after = parameters.after(|key| sort.parse_cursor(key))?;
-    let page = backend.sorted_devices(filter, sort, after, parameters.limit()?);
+    let page = services
+        .fleet
+        .sorted_devices(filter, sort, after, parameters.limit()?);
     let page = page.await?.ok_or_else(|| {
         Problem::new(Kind::Conflict).with_detail(format!(
             "sorting by `{sort}` needs release 0.3 or later on every node: finish the upgrade, or sort by `id`"

@@ -11,15 +11,14 @@ use umbel_core::{
     ids::DeviceId,
     index::{DeviceMap, MapView},
 };
+use umbel_services::{Services, access::Scope, history::presence::changed_since};
 
 use super::{
-    super::{Context, docs::Always, input::Parameters},
+    super::{Context, input::Parameters},
     filter::{Wanted, Which, filter},
 };
 use crate::{
-    guard::Scope,
-    history::{presence::changed_since, when},
-    port::Backend,
+    api::{history::time_range, openapi::problems::Always},
     problem::{Kind, Problem},
 };
 
@@ -31,20 +30,19 @@ const CHANGED_BYTES_MAX: usize = 4 << 20;
 const USUAL_LEVEL: u8 = 6;
 
 /// The area and time that the map shows.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `view` reads")]
 struct Viewport {
     /// The bounding box: `WEST,SOUTH,EAST,NORTH`. Default: the whole world.
-    #[param(required = false, example = "13.0,52.3,13.8,52.7")]
-    view: String,
+    #[param(example = "13.0,52.3,13.8,52.7")]
+    view: Option<String>,
     /// The grid level. Devices in a square of 360° / 2^`level` form one cluster. The server lowers the level until the view has
     /// at most 16,384 squares.
-    #[param(required = false, maximum = 24, default = 6)]
-    level: u8,
+    #[param(value_type = u8, required = false, maximum = 24, default = 6)]
+    level: Option<String>,
     /// Show the states at this time, such as `-3h` or `2026-12-05T08:00:00Z`. Positions and query matches are always current.
-    #[param(required = false, example = "-3h")]
-    at: String,
+    #[param(example = "-3h")]
+    at: Option<String>,
 }
 
 /// Get device positions as map clusters.
@@ -57,9 +55,10 @@ struct Viewport {
 /// Each cluster starts with six `i32` values in ten-millionths of a degree: the latitude and longitude of its centre, and the
 /// south, west, north and east bounds of its devices. Four `u32` device counts follow: never seen, online, stale and offline. The
 /// cluster ends with a `u8` ID length and the device ID. Only a cluster of one device has an ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/map",
+    permission = Scoped(Devices, Read),
     operation_id = "mapDevices",
     tag = "devices",
     params(Viewport, Wanted, Which),
@@ -68,31 +67,34 @@ struct Viewport {
         Always
     )
 )]
-pub(in crate::api) async fn get(
+pub(crate) async fn get(
     State(context): State<Context>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let catalog = context.backend.catalog();
-    let filter = scope.narrow(filter(&parameters, &["view", "level", "at"], catalog)?);
+    let catalog = &context.services.catalog;
+    let filter = scope.narrow(filter(&parameters, catalog)?);
     let mut view = view(&parameters)?;
-    catalog.read(&mut |catalog| {
+    catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
         view.sites = sites.map(|(name, at)| (name.to_string(), at)).collect();
     });
-    let silent = match parameters.one("at") {
-        Some(text) => rewind(&mut view, context.backend.as_ref(), text).await?,
+    let query: Viewport = parameters.parse()?;
+    let silent = match query.at.as_deref() {
+        Some(text) => rewind(&mut view, &context.services, text).await?,
         None => 0,
     };
     let level = view.level();
-    let (map, missing) = context.backend.map(filter, view).await?;
+    let (map, missing) = context.services.fleet.map(filter, view).await?;
     let bytes = encoded(&map, level, missing.len() + silent);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
 
 fn view(parameters: &Parameters) -> Result<MapView, Problem> {
-    let level = parameters
-        .one("level")
+    let query: Viewport = parameters.parse()?;
+    let level = query
+        .level
+        .as_deref()
         .map_or(Some(USUAL_LEVEL), |text| text.parse().ok());
     let level = level
         .filter(|level| *level <= MapView::LEVEL_MAX)
@@ -104,23 +106,23 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
             )
         })?;
     let (south_west, north_east): (Position, Position) =
-        Geofence::corners(parameters.one("view").unwrap_or("-180,-90,180,90")).map_err(
-            |cause| Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`")),
-        )?;
+        Geofence::corners(query.view.as_deref().unwrap_or("-180,-90,180,90")).map_err(|cause| {
+            Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`"))
+        })?;
     Ok(MapView::new(south_west, north_east, level))
 }
 
 /// Has a view show the states of an earlier time, and says how many nodes did not tell their history.
-async fn rewind(view: &mut MapView, backend: &dyn Backend, text: &str) -> Result<usize, Problem> {
-    let now = backend.shared_now();
-    let at = when::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
+async fn rewind(view: &mut MapView, services: &Services, text: &str) -> Result<usize, Problem> {
+    let now = services.clock.shared();
+    let at = time_range::time(text, &umbel_core::zone::Zone::UTC, now).ok_or_else(|| {
         Problem::invalid(
             "query:at",
             "malformed",
             "must be a time like `-3h` or `2026-12-05T08:00:00Z`",
         )
     })?;
-    let past = changed_since(backend, at.min(now)).await?;
+    let past = changed_since(services, at.min(now)).await?;
     if past.devices().map(|(id, _)| id.len() + 3).sum::<usize>() > CHANGED_BYTES_MAX {
         let detail = "too many devices have changed their state since then: choose a later time";
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));

@@ -9,15 +9,15 @@ use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use umbel_mqtt::broker::diagnostics::{Answer, Ask, BACKLOGS_MAX};
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{
     Context,
-    docs::Always,
-    input::Parameters,
+    openapi::problems::Always,
     routes::{Route, routes},
 };
-use crate::{guard::Scope, problem::Problem};
+use crate::problem::Problem;
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -84,9 +84,10 @@ struct SlowConsumer {
 }
 
 /// List the sessions with the longest message queues.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/slow-consumers",
+    permission = Scoped(Clients, Read),
     operation_id = "listSlowConsumers",
     tag = "clients",
     responses((status = 200, description = "The sessions", body = SlowConsumers), Always)
@@ -94,10 +95,8 @@ struct SlowConsumer {
 async fn slow_consumers(
     State(context): State<Context>,
     scope: Scope,
-    parameters: Parameters,
 ) -> Result<Json<SlowConsumers>, Problem> {
-    parameters.only(&[], &[])?;
-    let diagnosis = context.backend.diagnose(Ask::Backlogs).await?;
+    let diagnosis = context.services.clients.diagnose(Ask::Backlogs).await?;
     let mut all = Vec::new();
     for (node, answer) in diagnosis.answers {
         if let Answer::Backlogs(backlogs) = answer {
@@ -110,9 +109,7 @@ async fn slow_consumers(
             }));
         }
     }
-    let mut items = scope
-        .only(context.backend.as_ref(), all, |one| &one.client)
-        .await;
+    let mut items = scope.only(&context.services, all, |one| &one.client).await;
     items.sort_by_key(|one| Reverse(one.queued));
     items.truncate(BACKLOGS_MAX);
     Ok(Json(SlowConsumers {

@@ -7,29 +7,37 @@ pub(super) mod paths;
 mod post;
 pub(super) mod wire;
 
-use axum::{Router, http::HeaderMap, routing};
+use axum::http::{HeaderMap, Method};
 use umbel_actors::DeviceView;
 use umbel_core::{
     access::{Area, Reach, Verb},
     ids::DeviceId,
 };
+use umbel_services::access::{Principal, Scope};
 
-use super::Context;
-use super::routes::{Route, routes};
+use super::{
+    Context,
+    routes::{Route, routes},
+};
 use crate::{
-    guard::{Asker, Principal, Scope},
+    auth::Asker,
     problem::{Kind, Problem},
+    server::policy::{Permission, RoutePolicy},
 };
 
 const DEVICE_ID: &str = "x-device-id";
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![post::batch, post::media]
-}
-
-/// What is only another way to say something that the API describes.
-pub(super) fn undescribed() -> Router<Context> {
-    Router::new().route(paths::HEARTBEAT, routing::post(heartbeat::send))
+    let mut all = routes![post::batch, post::media];
+    // An alias of a documented route. A header or the body names the device.
+    let policy = RoutePolicy::new(Permission::InHandler).audit(("device", "heartbeat"));
+    all.push(Route::undocumented(
+        Method::POST,
+        paths::HEARTBEAT,
+        heartbeat::send,
+        policy,
+    ));
+    all
 }
 
 /// Somebody who may speak for some devices: one with its certificate, or whoever has a right.
@@ -71,7 +79,7 @@ impl<'a> Speaker<'a> {
         let name = names.find_map(|name| name).ok_or_else(missing)?;
         let unknown = || Problem::not_found("device", name);
         let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
-        let device = context.backend.device(&id).await?;
+        let device = context.services.devices.get(&id).await?;
         let device = device
             .filter(|device| self.scope.has(device))
             .ok_or_else(unknown)?;

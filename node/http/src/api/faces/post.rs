@@ -19,15 +19,16 @@ use super::{
 use crate::{
     api::{
         Context,
-        device_events::{
+        events::{
             attachments::{AttachmentPath, attach, content_type},
-            ingest::{BATCH_BYTES_MAX, EVENTS_MAX, ingest},
+            events,
+            ingest::{BATCH_BYTES_MAX, EVENTS_MAX},
         },
         input::Parameters,
-        list_sync::is_in_dev_mode,
+        lists::is_in_dev_mode,
     },
     audit::Change,
-    guard::Asker,
+    auth::Asker,
     problem::{Kind, Problem},
 };
 
@@ -53,16 +54,13 @@ struct Sender {
     device: String,
 }
 
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `media` reads")]
 struct Belonging {
     /// The event ID, if the body is the raw picture or clip.
-    #[param(required = false)]
-    event_id: String,
+    event_id: Option<String>,
     /// The device ID, if no header has it.
-    #[param(required = false)]
-    device_id: String,
+    device_id: Option<String>,
 }
 
 /// The result of submitting face-recognition events.
@@ -105,9 +103,13 @@ struct FaceFileTaken {
 /// Submit events from a face-recognition device.
 ///
 /// The events can include pictures. The limit is 3 MiB. Also available as `/data/events` and `/events`.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/events",
+    // A header or the body names the device.
+    permission = InHandler,
+    audit = ("event", "create"),
+    streamed_body,
     operation_id = "postFaceEvents",
     tag = "events",
     params(Sender),
@@ -132,9 +134,12 @@ pub(super) async fn batch(
 ///
 /// The file can arrive before or after its event. Send it inside a message, or as the raw body with the content type `image/jpeg`
 /// or `video/mp4`. Also available as `/v1/images`, `/data/events/video` and `/media`.
-#[utoipa::path(
+#[umbel_macros::route(
     post,
     path = "/api/v1/events/media",
+    permission = InHandler,
+    audit = ("attachment", "create"),
+    streamed_body,
     operation_id = "postFaceMedia",
     tag = "events",
     params(Sender, Belonging),
@@ -165,10 +170,9 @@ pub(super) async fn media(
             return Err(Problem::new(Kind::UnsupportedMediaType).with_detail(detail));
         },
     };
-    let (id, _) = speaker
-        .device(&context, parameters.one("device_id"))
-        .await?;
-    let event = EventId::parse(parameters.one("event_id").unwrap_or_default());
+    let query: Belonging = parameters.parse()?;
+    let (id, _) = speaker.device(&context, query.device_id.as_deref()).await?;
+    let event = EventId::parse(query.event_id.as_deref().unwrap_or_default());
     let event = event.map_err(|why| {
         Problem::invalid("query:event_id", "invalid", format!("`event_id`: {why}"))
     })?;
@@ -214,7 +218,9 @@ async fn take(
         is_media,
     };
     let all = messages.into_iter().map(|one| reader.read(one)).collect();
-    let results = ingest(context, &id, all).await?;
+    let results = events(context)?
+        .ingest(&context.event_rate, &id, all)
+        .await?;
     let only = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
     let (count, both) = (ids.len(), ids.into_iter().zip(results));
     let rejected = |(event_id, result): (_, Result<bool, String>)| {

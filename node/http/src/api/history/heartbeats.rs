@@ -9,30 +9,32 @@ use axum::{
 };
 use umbel_core::{time::Timestamp, zone::Zone};
 use umbel_history::{Answer, Bucket, Query, Sample};
+use umbel_services::history::{HEARTBEAT, Inquiry};
 
 use super::{
     health,
     input::{self, Cursor, During, SAMPLES_MAX},
+    model::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     series::add_runs,
     targets::Subject,
+    time_range::DAY,
 };
 use crate::{
     api::{
         Context,
-        docs::OnDevice,
         input::{DevicePath, Parameters},
+        openapi::problems::OnDevice,
     },
-    history::{HEARTBEAT, Inquiry, when::DAY},
-    model::history::{HeartbeatDay, HeartbeatDays, PastHeartbeat, PastHeartbeats},
     problem::Problem,
 };
 
 /// List the heartbeats of a device with their metrics, status and errors.
 ///
 /// Oldest first. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/heartbeats",
+    permission = Device(Devices, Read),
     operation_id = "listHeartbeats",
     tag = "history",
     params(DevicePath, During, Cursor),
@@ -47,20 +49,20 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone", "cursor"], &[])?;
-    let backend = context.backend.as_ref();
+    parameters.reject_repeats()?;
+    let services = &context.services;
     let query = Query::Samples {
         devices: vec![subject.target.clone()],
         metrics: Vec::new(),
-        range: input::range(&parameters, backend.shared_now(), DAY)?,
+        range: input::range(&parameters, services.clock.shared(), DAY)?,
         after: parameters.after(input::position)?,
         limit: SAMPLES_MAX,
     };
-    let mut inquiry = Inquiry::new(backend);
+    let mut inquiry = Inquiry::new(services);
     let answer = inquiry.ask(query).await?;
     let has_history = !answer.samples.is_empty() || parameters.one("cursor").is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let samples = &answer.samples;
     let reports = samples.chunk_by(|one, other| one.position == other.position);
@@ -85,9 +87,10 @@ pub(super) async fn list(
 ///
 /// Each day has the number of heartbeats and the average, minimum and maximum of each metric. The default range is the last 30
 /// days.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/heartbeats/daily",
+    permission = Device(Devices, Read),
     operation_id = "listHeartbeatDays",
     tag = "history",
     params(DevicePath, During),
@@ -98,15 +101,15 @@ pub(super) async fn daily(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let range = input::range(&parameters, backend.shared_now(), 30 * DAY)?;
+    parameters.reject_repeats()?;
+    let services = &context.services;
+    let range = input::range(&parameters, services.clock.shared(), 30 * DAY)?;
     let zone = input::zone(&parameters)?;
     let runs = match zone {
         Some(_) => input::in_steps(&parameters, range, DAY)?.1,
         None => vec![(input::aligned(range, DAY), DAY)],
     };
-    let (mut inquiry, mut all) = (Inquiry::new(backend), Answer::default());
+    let (mut inquiry, mut all) = (Inquiry::new(services), Answer::default());
     add_runs(
         &mut inquiry,
         &mut all,
@@ -117,7 +120,7 @@ pub(super) async fn daily(
     let (buckets, zone) = (all.buckets, zone.unwrap_or_default());
     let has_history = !buckets.is_empty();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let days = buckets.chunk_by(|one, other| one.at == other.at);
     let days = HeartbeatDays {

@@ -4,10 +4,12 @@ mod export;
 mod health;
 mod heartbeats;
 pub(super) mod input;
+pub(crate) mod model;
 mod presence;
 mod series;
 mod steps;
 mod targets;
+pub(crate) mod time_range;
 mod timeline;
 
 use super::routes::{Route, routes};

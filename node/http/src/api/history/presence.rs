@@ -8,27 +8,21 @@ use axum::{
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{device::Presence, ids::DeviceId, time::Timestamp};
 use umbel_history::{Answer, Devices, FirstChange, KeyRange, Outage, Query, Standing, TimeRange};
+use umbel_services::{access::Scope, devices, history::Inquiry};
 
 use super::{
     input::{self, During, Steps},
+    model::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
     steps::Run,
     targets::{Fleet, Subject, targets},
+    time_range::{DAY, SECOND},
 };
 use crate::{
     api::{
         Context,
         devices::filter::{Wanted, Which, filter},
-        docs::{Always, OnDevice},
         input::{DevicePath, Paging, Parameters},
-    },
-    guard::Scope,
-    history::{
-        Inquiry,
-        when::{DAY, SECOND},
-    },
-    model::{
-        self,
-        history::{OutagePoint, Outages, PastDevice, PastDevices, PastState},
+        openapi::problems::{Always, OnDevice},
     },
     problem::Problem,
 };
@@ -37,31 +31,30 @@ use crate::{
 const LOOKS: usize = 20;
 
 /// A point in time.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `moment` reads")]
 struct At {
     /// The time: RFC 3339, a date, a date and time in UTC, `now`, `-3h`, or Unix time in seconds or milliseconds.
-    #[param(required = false, example = "-3h")]
-    at: String,
+    #[param(example = "-3h")]
+    at: Option<String>,
 }
 
 /// A filter on past state.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `of_fleet` reads")]
 struct Was {
     /// Only devices that had this state at that time. All other filters apply to the current state.
-    #[param(required = false)]
-    was: model::State,
+    #[param(value_type = devices::State, required = false)]
+    was: Option<String>,
 }
 
 /// Get the presence of a device at a given time.
 ///
 /// Returns the state, its reason and when it began.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/presence",
+    permission = Device(Devices, Read),
     operation_id = "getPastPresence",
     tag = "history",
     params(DevicePath, At),
@@ -72,19 +65,19 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["at", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let at = moment(&parameters, backend.shared_now())?;
-    let view = backend.device(&subject.id).await?;
+    parameters.reject_repeats()?;
+    let services = &context.services;
+    let at = moment(&parameters, services.clock.shared())?;
+    let view = services.devices.get(&subject.id).await?;
     let query = Query::FirstChanges {
         devices: Devices::Named(vec![subject.target.clone()]),
         after: at,
     };
-    let mut inquiry = Inquiry::new(backend);
+    let mut inquiry = Inquiry::new(services);
     let change = inquiry.ask(query).await?.first_changes.into_values().next();
     let has_history = change.is_some() || view.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let past = PastDevice {
         at: at.into(),
@@ -98,9 +91,10 @@ pub(super) async fn of_device(
 ///
 /// Lists the devices that exist now and also existed then, sorted by ID. A page can have fewer than `limit` items and still have
 /// a `next` cursor.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/presence",
+    permission = Scoped(Devices, Read),
     operation_id = "listPastPresence",
     tag = "history",
     params(At, Was, Which, Wanted, Paging),
@@ -115,22 +109,23 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let own = ["at", "time_zone", "was", "limit", "cursor"];
-    let filter = filter(&parameters, &own, backend.catalog())?;
+    let services = &context.services;
+    let filter = filter(&parameters, &services.catalog)?;
     let (at, limit) = (
-        moment(&parameters, backend.shared_now())?,
+        moment(&parameters, services.clock.shared())?,
         parameters.limit()?,
     );
-    let was = parameters.one("was").map(|word| {
+    let options: Was = parameters.parse()?;
+    let was = options.was.as_deref().map(|word| {
         let detail = "the state must be one of never, online, stale, offline";
-        model::presence(word).ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
+        devices::presence(word)
+            .ok_or_else(|| Problem::invalid("query:was", "unknown-state", detail))
     });
     let was = was.transpose()?;
     let mut fleet = Fleet::new(filter, parameters.after(|key| DeviceId::parse(key).ok())?);
-    let (mut inquiry, mut found) = (Inquiry::new(backend), Vec::new());
+    let (mut inquiry, mut found) = (Inquiry::new(services), Vec::new());
     for _ in 0..LOOKS {
-        let Some(devices) = fleet.next(backend, &scope).await? else {
+        let Some(devices) = fleet.next(services, &scope).await? else {
             break;
         };
         let query = Query::FirstChanges {
@@ -164,9 +159,10 @@ pub(super) async fn of_fleet(
 /// Count offline devices over time.
 ///
 /// Also counts how often devices went offline and came back. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/outages",
+    permission = Scoped(Devices, Read),
     operation_id = "getOutages",
     tag = "history",
     params(Which, Wanted, During, Steps),
@@ -177,13 +173,9 @@ pub(super) async fn outages(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let now = backend.shared_now();
-    let filter = filter(
-        &parameters,
-        &["from", "to", "time_zone", "step"],
-        backend.catalog(),
-    )?;
+    let services = &context.services;
+    let now = services.clock.shared();
+    let filter = filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::some_step(&parameters, range)?;
     let (range, runs) = input::in_steps(&parameters, range, step)?;
@@ -191,21 +183,21 @@ pub(super) async fn outages(
         .into_iter()
         .map(|run| (run, Answer::default()))
         .collect();
-    let (mut inquiry, mut offline) = (Inquiry::new(backend), 0);
+    let (mut inquiry, mut offline) = (Inquiry::new(services), 0);
     if scope.is_whole() && is_everybody(&filter) {
         let filter = Filter {
             presences: vec![Presence::Offline],
             ..Filter::default()
         };
-        let counted = backend.tally(filter, None).await?;
+        let counted = services.devices.tally(filter, None).await?;
         if !counted.missing.is_empty() {
             return Err(umbel_actors::Refused::Unavailable.into());
         }
         offline = counted.tally.count;
         add_outages(&mut inquiry, &mut all, Devices::Share(KeyRange::ALL)).await?;
     } else {
-        let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
-        while let Some(devices) = fleet.next(backend, &scope).await? {
+        let mut fleet = Fleet::bounded(services, filter, &scope).await?;
+        while let Some(devices) = fleet.next(services, &scope).await? {
             let is_offline = |view: &&DeviceView| view.record.presence == Presence::Offline;
             offline += devices.iter().filter(is_offline).count() as u64;
             let devices = Devices::Named(targets(&devices, &scope));
@@ -278,7 +270,10 @@ fn backwards(changes: &Answer, offline: u64, range: TimeRange, step: u64) -> Vec
 }
 
 fn moment(parameters: &Parameters, now: Timestamp) -> Result<Timestamp, Problem> {
-    Ok(input::time(parameters, "at", now)?.unwrap_or(now).min(now))
+    let query: At = parameters.parse()?;
+    Ok(input::time(parameters, ("at", query.at.as_deref()), now)?
+        .unwrap_or(now)
+        .min(now))
 }
 
 /// How a device was until its first change after some time, or how it is. If that began later, changes are missing in between.

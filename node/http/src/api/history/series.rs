@@ -6,25 +6,22 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_history::{Answer, Bucket, Query, Target, TimeRange};
+use umbel_services::{access::Scope, history::Inquiry};
 
 use super::{
     input::{self, Cursor, During, SAMPLES_MAX, Steps},
+    model::{Metric, Metrics, Point, Series},
     steps::Run,
     targets::{Fleet, Subject, targets},
+    time_range::{DAY, HOUR, SECOND},
 };
 use crate::{
     api::{
         Context,
         devices::filter::{Wanted, Which, filter},
-        docs::{Always, OnDevice},
         input::{DevicePath, Parameters},
+        openapi::problems::{Always, OnDevice},
     },
-    guard::Scope,
-    history::{
-        Inquiry,
-        when::{DAY, HOUR, SECOND},
-    },
-    model::history::{Metric, Metrics, Point, Series},
     problem::Problem,
 };
 
@@ -45,9 +42,10 @@ struct Named {
 ///
 /// History remains after a device is deleted. A caller with a device scope cannot see the history of an earlier device with the
 /// same ID.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/history",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceHistory",
     tag = "history",
     params(DevicePath, Named, During, Steps, Cursor),
@@ -58,17 +56,14 @@ pub(super) async fn of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(
-        &["metric", "from", "to", "time_zone", "step", "cursor"],
-        &[],
-    )?;
-    let backend = context.backend.as_ref();
+    parameters.reject_repeats()?;
+    let services = &context.services;
     let metric = input::metric(&parameters)?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let after = parameters.after(input::position)?;
     let (devices, metrics) = (vec![subject.target.clone()], vec![metric.clone()]);
-    let (mut inquiry, mut answer) = (Inquiry::new(backend), Answer::default());
+    let (mut inquiry, mut answer) = (Inquiry::new(services), Answer::default());
     let range = if let Some(step) = step {
         let (range, runs) = input::in_steps(&parameters, range, step)?;
         add_runs(&mut inquiry, &mut answer, (&devices, &metrics), &runs).await?;
@@ -88,7 +83,7 @@ pub(super) async fn of_device(
     let points: Vec<_> = samples.chain(answer.buckets.iter().map(point)).collect();
     let has_history = !points.is_empty() || after.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let next = answer.cut.map(input::key);
     Ok(parameters.page(next.as_deref(), |next| Series {
@@ -107,9 +102,10 @@ pub(super) async fn of_device(
 ///
 /// Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
 /// hours in at most 500 steps.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history",
+    permission = Scoped(Devices, Read),
     operation_id = "getFleetHistory",
     tag = "history",
     params(Named, Which, Wanted, During, Steps),
@@ -120,16 +116,15 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let own = ["metric", "from", "to", "time_zone", "step"];
-    let filter = filter(&parameters, &own, backend.catalog())?;
+    let services = &context.services;
+    let filter = filter(&parameters, &services.catalog)?;
     let metric = input::metric(&parameters)?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::some_step(&parameters, range)?;
     let (range, runs) = input::in_steps(&parameters, range, step)?;
-    let mut fleet = Fleet::bounded(backend, filter, &scope).await?;
-    let (mut inquiry, mut all, mut count) = (Inquiry::new(backend), Answer::default(), 0);
-    while let Some(devices) = fleet.next(backend, &scope).await? {
+    let mut fleet = Fleet::bounded(services, filter, &scope).await?;
+    let (mut inquiry, mut all, mut count) = (Inquiry::new(services), Answer::default(), 0);
+    while let Some(devices) = fleet.next(services, &scope).await? {
         count += devices.len();
         let (devices, metrics) = (targets(&devices, &scope), [metric.clone()]);
         add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
@@ -150,9 +145,10 @@ pub(super) async fn of_fleet(
 /// List the metrics in the history of a device.
 ///
 /// The default range is the last 7 days.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/history/metrics",
+    permission = Device(Devices, Read),
     operation_id = "listDeviceHistoryMetrics",
     tag = "history",
     params(DevicePath, During),
@@ -163,13 +159,13 @@ pub(super) async fn metrics_of_device(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone"], &[])?;
-    let backend = context.backend.as_ref();
-    let range = input::range(&parameters, backend.shared_now(), 7 * DAY)?;
+    parameters.reject_repeats()?;
+    let services = &context.services;
+    let range = input::range(&parameters, services.clock.shared(), 7 * DAY)?;
     let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
     let has_history = !metrics.items.is_empty();
     subject
-        .is_known(backend, has_history, &metrics.gaps)
+        .is_known(services, has_history, &metrics.gaps)
         .await?;
     Ok(Json(metrics).into_response())
 }
@@ -177,9 +173,10 @@ pub(super) async fn metrics_of_device(
 /// List the metrics in the history of several devices.
 ///
 /// Covers the first 1,000 devices that match the filter. The default range is the last 24 hours.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/history/metrics",
+    permission = Scoped(Devices, Read),
     operation_id = "listFleetHistoryMetrics",
     tag = "history",
     params(Which, Wanted, During),
@@ -190,10 +187,10 @@ pub(super) async fn metrics_of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let backend = context.backend.as_ref();
-    let filter = filter(&parameters, &["from", "to", "time_zone"], backend.catalog())?;
-    let range = input::range(&parameters, backend.shared_now(), DAY)?;
-    let devices = Fleet::new(filter, None).next(backend, &scope).await?;
+    let services = &context.services;
+    let filter = filter(&parameters, &services.catalog)?;
+    let range = input::range(&parameters, services.clock.shared(), DAY)?;
+    let devices = Fleet::new(filter, None).next(services, &scope).await?;
     let devices = targets(&devices.unwrap_or_default(), &scope);
     Ok(Json(metrics(&context, devices, range).await?).into_response())
 }
@@ -203,7 +200,7 @@ async fn metrics(
     devices: Vec<Target>,
     range: TimeRange,
 ) -> Result<Metrics, Problem> {
-    let mut inquiry = Inquiry::new(context.backend.as_ref());
+    let mut inquiry = Inquiry::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
     let query = together(devices, Vec::new(), range, input::length(range));

@@ -3,26 +3,25 @@
 use axum::{extract::State, response::Response};
 use umbel_core::time::Timestamp;
 use umbel_history::{Entry, Kind, Query, TimeRange};
+use umbel_services::history::{Inquiry, too_large};
 
 use super::{
     input::{self, During},
+    model::Timeline,
     targets::Subject,
 };
 use crate::{
     api::{
         Context,
-        docs::OnDevice,
         input::{DevicePath, Paging, Parameters},
+        openapi::problems::OnDevice,
     },
-    history::{Inquiry, too_large},
-    model::history::Timeline,
     problem::Problem,
 };
 
 /// Timeline filters.
-#[derive(utoipa::IntoParams)]
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[expect(dead_code, reason = "describes what `kinds` reads")]
 struct Kinds {
     /// Only entries of these kinds: `presence`, `configuration`, `execution`, `error`, `registry`, `event`.
     #[param(required = false)]
@@ -59,9 +58,10 @@ impl Place {
 ///
 /// Lists presence changes with their reasons, configurations, commands, rollouts, errors, registry changes and stream events,
 /// newest first.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/timeline",
+    permission = Device(Devices, Read),
     operation_id = "getDeviceTimeline",
     tag = "history",
     params(DevicePath, Kinds, During, Paging),
@@ -76,16 +76,16 @@ pub(super) async fn list(
     subject: Subject,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    parameters.only(&["from", "to", "time_zone", "limit", "cursor"], &["kind"])?;
-    let backend = context.backend.as_ref();
-    let mut range: TimeRange = input::range(&parameters, backend.shared_now(), u64::MAX)?;
+    parameters.reject_repeats_except(&["kind"])?;
+    let services = &context.services;
+    let mut range: TimeRange = input::range(&parameters, services.clock.shared(), u64::MAX)?;
     if parameters.one("to").is_none() {
         // Also the events of a device whose clock is ahead.
         range.to = Timestamp::from_millis(u64::MAX);
     }
     let (kinds, place) = (kinds(&parameters)?, parameters.after(Place::parse)?);
     let shown = place.map_or(0, |place| usize::from(place.shown));
-    let (mut inquiry, mut limit) = (Inquiry::new(backend), parameters.limit()?);
+    let (mut inquiry, mut limit) = (Inquiry::new(services), parameters.limit()?);
     let mut entries = loop {
         let query = Query::Timeline {
             device: subject.target.clone(),
@@ -97,12 +97,12 @@ pub(super) async fn list(
         match inquiry.try_ask(query).await? {
             Some(answer) => break answer.entries,
             None if limit > 1 => limit = limit.div_ceil(4),
-            None => return Err(too_large()),
+            None => return Err(too_large().into()),
         }
     };
     let has_history = !entries.is_empty() || place.is_some();
     subject
-        .is_known(backend, has_history, &inquiry.gaps)
+        .is_known(services, has_history, &inquiry.gaps)
         .await?;
     let is_shown = |entry: &&Entry| place.is_some_and(|at| at.times == (entry.at, entry.received));
     let shown = entries.iter().take(shown).take_while(is_shown).count();
@@ -117,7 +117,8 @@ pub(super) async fn list(
 }
 
 fn kinds(parameters: &Parameters) -> Result<Vec<Kind>, Problem> {
-    let words = parameters.all("kind").flat_map(|words| words.split(','));
+    let query: Kinds = parameters.parse()?;
+    let words = query.kind.iter().flat_map(|words| words.split(','));
     let kinds = words.map(|word| {
         let mut all = Kind::ALL.into_iter();
         let kind = all.find(|kind| kind.as_str().eq_ignore_ascii_case(word.trim()));

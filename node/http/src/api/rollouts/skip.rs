@@ -1,7 +1,7 @@
 //! Cancels the executions that wait for absent devices, so that a rollout can continue.
 
 use futures_util::future::try_join_all;
-use umbel_actors::remote::executions::{Listing, Of};
+use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     execution::{ABSENT, Request, Status},
     rollout::Rollout,
@@ -12,7 +12,7 @@ use crate::problem::Problem;
 
 /// Cancels the released executions whose device is offline or has never connected. Idempotent.
 pub(super) async fn absent(context: &Context, rollout: &Rollout) -> Result<(), Problem> {
-    let executions = context.backend.executions()?;
+    let executions = context.services.fleet.executions()?;
     let mut listing = Listing {
         of: Of::Rollout(rollout.id()),
         statuses: vec![Status::Queued, Status::Sent],

@@ -1,7 +1,8 @@
 //! What devices send: their latest values, how streams are doing, and what a stream makes of a payload.
 
+mod dry_run;
+pub(super) mod model;
 mod status;
-mod trial;
 
 use std::collections::BTreeMap;
 
@@ -9,20 +10,18 @@ use axum::{Json, extract::State};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(super) use self::trial::{decode_frame, payload as trial_payload};
+pub(super) use self::dry_run::{decode_frame, payload as trial_payload};
+use self::model::{LatestValue, latest_values};
 use super::{
     Context,
-    docs::OnDevice,
     input::{DevicePath, Segments},
+    openapi::problems::OnDevice,
     routes::{Route, routes},
 };
-use crate::{
-    model::{LatestValue, latest_values},
-    problem::Problem,
-};
+use crate::problem::Problem;
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![latest, status::list, trial::attempt]
+    routes![latest, status::list, dry_run::attempt]
 }
 
 /// The latest metric values of a device.
@@ -36,9 +35,10 @@ struct LatestValues {
 /// Get the latest value of each metric of a device.
 ///
 /// A device that has values does not have to be registered.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/metrics",
+    permission = Device(Devices, Read),
     operation_id = "getLatestValues",
     tag = "devices",
     params(DevicePath),
@@ -48,8 +48,8 @@ async fn latest(
     State(context): State<Context>,
     Segments(DevicePath { id }): Segments<DevicePath>,
 ) -> Result<Json<LatestValues>, Problem> {
-    let metrics = latest_values(context.backend.latest(&id).await?);
-    if metrics.is_empty() && context.backend.device(&id).await?.is_none() {
+    let metrics = latest_values(context.services.fleet.latest(&id).await?);
+    if metrics.is_empty() && context.services.devices.get(&id).await?.is_none() {
         return Err(Problem::not_found("device", id.as_str()));
     }
     Ok(Json(LatestValues { metrics }))

@@ -1,21 +1,19 @@
 //! `GET /api/v1/stream-status`: how each stream is doing, summed over all nodes. The built-in ones are no resources, so this is
 //! no part of the catalog's routes.
 
-use std::fmt::Write as _;
-
 use axum::{Extension, Json, extract::State};
 use serde::Serialize;
 use umbel_core::{
     access::{Area, Reach, Verb},
     stream::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
 };
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use crate::{
-    api::{Context, docs::Always},
-    guard::{Asker, Scope},
+    api::{Context, openapi::problems::Always},
+    auth::Asker,
     problem::Problem,
-    time::Moment,
 };
 
 /// The statuses of all streams.
@@ -73,7 +71,7 @@ impl From<Failure> for StreamFailure {
         let payload = bytes.and_then(text);
         Self {
             at: failure.at.into(),
-            payload_hex: bytes.filter(|_| payload.is_none()).map(hex),
+            payload_hex: bytes.filter(|_| payload.is_none()).map(hex::encode),
             payload: payload.map(str::to_owned),
             client: failure.client.map(Into::into),
             reason: failure.reason,
@@ -95,19 +93,13 @@ fn text(bytes: &[u8]) -> Option<&str> {
     (!is_binary).then_some(text)
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("a string takes all text");
-        hex
-    })
-}
-
 /// List the statuses of streams.
 ///
 /// Counts are summed over all nodes. Each status includes the most recent failure.
-#[utoipa::path(
+#[umbel_macros::route(
     get,
     path = "/api/v1/stream-status",
+    permission = Scoped(Catalog(Kind::Stream), Read),
     operation_id = "listStreamStatuses",
     tag = "catalog",
     responses((status = 200, description = "All streams", body = StreamStatuses), Always)
@@ -118,12 +110,8 @@ pub(super) async fn list(
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
     scope.require_whole("stream counters")?;
-    let mut counted = context.backend.stream_statuses().await;
-    let mut streams = Vec::new();
-    context
-        .backend
-        .catalog()
-        .read(&mut |catalog| streams = catalog.streams());
+    let mut counted = context.services.fleet.stream_statuses().await;
+    let streams = context.services.catalog.read(|catalog| catalog.streams());
     let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
         .all(|area| asker.principal.rights.reach(area, Verb::Read) == Reach::Everything);

@@ -1,0 +1,41 @@
+//! What a device hears of its configuration with each heartbeat.
+
+use umbel_core::{
+    configuration::Held,
+    ids::ClientId,
+    shadow::{Document, Shadow, ShadowKind},
+};
+use umbel_storage::table::Table;
+
+use crate::{heartbeats::model::Configuration, model::Refused, records, shard::Shard};
+
+/// What there is to say now.
+pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configuration, Refused> {
+    let Some(name) = &shard.common.config.rules.configuration.shadow else {
+        return Ok(Configuration::default());
+    };
+    let key = records::shadow_key(client, &ShadowKind::Named(name.clone()));
+    let rows = shard.rows();
+    // Most devices have none, and there are many heartbeats.
+    let Some(row) = rows.get(Table::Shadow, &key)? else {
+        return Ok(Configuration::default());
+    };
+    let shadow = Shadow::from_stored(&rows.decode_shadow(&row)?);
+    Ok(read(&shadow.map_err(|why| rows.unreadable(&why))?))
+}
+
+fn read(shadow: &Shadow) -> Configuration {
+    let held = Held::of(shadow);
+    let Some(label) = held.label() else {
+        // Somebody else's shadow: there is no version to go by.
+        let delta = shadow.document().and_then(Document::delta);
+        return Configuration {
+            version: None,
+            is_waiting: delta.is_some(),
+        };
+    };
+    Configuration {
+        version: Some(label.to_string()),
+        is_waiting: held.running() != Some(label),
+    }
+}

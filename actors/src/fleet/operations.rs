@@ -1,0 +1,202 @@
+//! Operations of a shard owner that the request handlers share.
+
+use std::sync::Arc;
+
+use umbel_core::{
+    device::{Disconnect, Input, Kind},
+    ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShardId},
+    shadow,
+};
+
+use super::LocalFleet;
+use crate::{
+    device::{Work, publish::Telling},
+    metrics::{self, CommandKind},
+    model::{DeviceView, Refused},
+    shard::Shard,
+};
+
+/// Clients that one message about many has worked on at the same time. They share a log entry.
+const AWAKE_TOGETHER: usize = 64;
+
+impl LocalFleet {
+    /// Records that a connection ended. Nothing is tried again: the gateway keeps the end until it is recorded.
+    pub(crate) async fn end(&self, client: &ClientId, end: Disconnect) -> Result<(), Refused> {
+        let work = Work::Input(Box::new(Input::Disconnect(end)));
+        let asked = self.ask_call(client, CommandKind::Disconnect, work, None);
+        asked.await.map(|_reply| ())
+    }
+
+    /// Records many ends that share log entries; gives back whose.
+    pub(crate) async fn end_all(
+        &self,
+        shard: ShardId,
+        ends: Vec<(ClientId, Disconnect)>,
+    ) -> Vec<ClientId> {
+        let works = ends.into_iter().map(|(client, end)| {
+            let work = Work::Input(Box::new(Input::Disconnect(end)));
+            (client, work)
+        });
+        self.send_all(shard, works).await
+    }
+
+    /// Has connects looked at that a gateway gave up; gives back whose are settled.
+    pub(crate) async fn review(
+        &self,
+        shard: ShardId,
+        gateway: NodeId,
+        clients: Vec<ClientId>,
+    ) -> Vec<ClientId> {
+        let works = clients
+            .into_iter()
+            .map(|client| (client, Work::Review(gateway)));
+        self.send_all(shard, works).await
+    }
+
+    /// Hands work to many clients of one shard, some at a time; gives back whose was done.
+    async fn send_all(
+        &self,
+        shard: ShardId,
+        mut works: impl ExactSizeIterator<Item = (ClientId, Work)>,
+    ) -> Vec<ClientId> {
+        let mut recorded = Vec::with_capacity(works.len());
+        let mut sent = Vec::with_capacity(AWAKE_TOGETHER.min(works.len()));
+        while works.len() > 0 {
+            for (client, work) in works.by_ref().take(AWAKE_TOGETHER) {
+                let of = self.shard(&client);
+                if of.id == shard
+                    && let Ok(answer) = of.send(&client, CommandKind::Disconnect, work)
+                {
+                    sent.push((client, answer));
+                }
+            }
+            for (client, answer) in sent.drain(..) {
+                if answer.await.is_ok_and(|answer| answer.is_ok()) {
+                    recorded.push(client);
+                }
+            }
+        }
+        recorded
+    }
+
+    /// A connection is given up: its client is stale until it comes back, or its grace is over.
+    pub(crate) async fn lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
+        let work = Work::Input(Box::new(Input::GatewayLost { epoch }));
+        let asked = self.ask_call(client, CommandKind::Disconnect, work, None);
+        asked.await.map(|_reply| ())
+    }
+
+    /// Notes what went wrong with a client in its record. Best effort: nobody waits for it, and nothing depends on it.
+    pub(crate) fn failed(&self, client: &ClientId, message: String) {
+        let work = Work::Input(Box::new(Input::Failed { message }));
+        drop(self.shard(client).send(client, CommandKind::Timer, work));
+    }
+
+    /// Notes signs of life that a gateway reports: milliseconds ago.
+    pub(crate) fn touched(&self, clients: Vec<(ClientId, u32)>) {
+        let now = self.common.clock.tick();
+        for (client, ago) in clients {
+            if let Some(slot) = self.shard(&client).find(&client) {
+                let at = now.millis().saturating_sub(ago.into());
+                slot.touched(umbel_core::time::Tick::from_millis(at));
+            }
+        }
+    }
+
+    /// A shadow as it is stored, without asking its device. What becomes of a change under way is for later reads to say.
+    pub(super) async fn stored_shadow(
+        &self,
+        device: &DeviceId,
+        request: &shadow::Request,
+    ) -> Result<shadow::Reply, Refused> {
+        let client = ClientId::from(device.clone());
+        let shard = self.shard(&client);
+        let term = shard.term()?;
+        let current = shard.rows().shadow(&client, &request.shadow)?;
+        let (common, now) = (&self.common, self.common.clock.wall());
+        let read = shadow::handle(device, &current, request, now, &common.config.rules.shadow);
+        shard.still(term)?;
+        metrics::count_shadow(request.verb, &read.reply);
+        let mut telling = Telling::default();
+        for message in read.messages {
+            telling.publish(common, message);
+        }
+        telling.arrived(shard, &client).await;
+        Ok(read.reply)
+    }
+
+    /// A shadow as the local replica has it: maybe a moment old.
+    pub(crate) fn glance(
+        &self,
+        device: &DeviceId,
+        request: &shadow::Request,
+    ) -> Result<shadow::Reply, Refused> {
+        let client = ClientId::from(device.clone());
+        let shard = self.shard(&client);
+        if !self.common.ledger.hosts(shard.id) || request.verb != shadow::Verb::Get {
+            return Err(Refused::NotOwner);
+        }
+        let current = shard.rows().shadow(&client, &request.shadow)?;
+        let now = self.common.clock.wall();
+        let limits = &self.common.config.rules.shadow;
+        Ok(shadow::handle(device, &current, request, now, limits).reply)
+    }
+
+    /// The node that holds a client's connection, or may, if this node owns the client.
+    pub(crate) fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
+        let shard = self.shard(client);
+        shard.term().ok()?;
+        let slot = shard.find(client)?;
+        Some(self.common.lives.of(slot.life())?.node)
+    }
+
+    /// The epoch of a client's last connection, if this node owns the client and knows it.
+    pub(crate) fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
+        let view = self.client(client).ok()??;
+        Some(view.record.epoch)
+    }
+
+    /// The shards of these numbers, if this node owns them all.
+    pub(crate) fn owned(&self, shards: &[ShardId]) -> Result<Vec<Arc<Shard>>, Refused> {
+        shards
+            .iter()
+            .map(|id| {
+                let shard = self.numbered(*id).ok_or(Refused::NotOwner)?;
+                shard.term()?;
+                Ok(shard)
+            })
+            .collect()
+    }
+
+    /// Reads many rows of shards that are all this node's, and were until the end.
+    pub(crate) async fn read_all<T: Send + 'static>(
+        &self,
+        shards: &[ShardId],
+        read: impl FnOnce(&[Arc<Shard>]) -> Result<T, Refused> + Send + 'static,
+    ) -> Result<T, Refused> {
+        let shards = self.owned(shards)?;
+        let read = move || {
+            let terms: Vec<_> = shards.iter().map(|shard| shard.term()).collect();
+            let found = read(&shards)?;
+            for (shard, term) in shards.iter().zip(terms) {
+                shard.still(term?)?;
+            }
+            Ok(found)
+        };
+        let read = tokio::task::spawn_blocking(read).await;
+        read.unwrap_or(Err(Refused::Stopping))
+    }
+
+    pub(crate) fn shard_ids(&self) -> Vec<ShardId> {
+        self.shards.iter().map(|shard| shard.id).collect()
+    }
+
+    pub(crate) fn numbered(&self, shard: ShardId) -> Option<Arc<Shard>> {
+        self.shards.get(usize::from(shard.0)).map(Arc::clone)
+    }
+}
+
+/// Whether a view is of a device.
+pub(crate) fn is_device(view: &DeviceView) -> bool {
+    view.record.kind == Kind::Device
+}

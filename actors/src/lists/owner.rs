@@ -1,0 +1,174 @@
+//! The owner's part of enrolment sync. The lists of a site lie in the shard of its name. No actor holds them: they change one
+//! at a time in each shard.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tokio::task::spawn_blocking;
+use umbel_core::list_sync::{Content, ListId};
+use umbel_storage::table::Write;
+
+use super::{
+    cache::{Cached, Manifests},
+    rows,
+    rpc::{Changed, Entry, ListOperation, ListResponse},
+};
+use crate::{
+    metrics::LISTS_FULL,
+    model::Refused,
+    shard::{Shard, writer::WriteGuard},
+};
+
+pub(super) type Entries = BTreeMap<String, Option<Entry>>;
+
+pub(super) fn holding(shards: &[Arc<Shard>], id: &str) -> Result<Vec<ListId>, Refused> {
+    let mut found = Vec::new();
+    for shard in shards {
+        for list in rows::lists(shard.rows())? {
+            found.extend(rows::body(shard.rows(), &list, id)?.map(|_| list));
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn of_list(
+    shard: &Arc<Shard>,
+    list: ListId,
+    request: ListOperation,
+) -> Result<ListResponse, Refused> {
+    let mut writer = shard.lists.lock_cache(shard).await?;
+    let cached = if let Some(cached) = writer.cache().take(&list) {
+        cached
+    } else {
+        // A pending commit may change this list, and no version may be assigned twice.
+        writer.settle().await?;
+        let (shard, list) = (Arc::clone(shard), list.clone());
+        let load = move || {
+            let mut cached = Cached::default();
+            cached.adopt(rows::load(shard.rows(), &list)?);
+            Ok(cached)
+        };
+        spawn_blocking(load)
+            .await
+            .unwrap_or(Err(Refused::Stopping))?
+    };
+    let mut turn = Turn {
+        shard,
+        writer,
+        list,
+        cached,
+    };
+    let told = turn.answer(request).await;
+    if told != Err(Refused::Unknown) {
+        turn.writer.cache().put(turn.list, turn.cached);
+    }
+    told
+}
+
+/// One request to a list whose manifest is at hand.
+pub(super) struct Turn<'a> {
+    pub(super) shard: &'a Shard,
+    writer: WriteGuard<'a, Manifests>,
+    pub(super) list: ListId,
+    pub(super) cached: Cached,
+}
+
+impl Turn<'_> {
+    async fn answer(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
+        let manifest = self.cached.manifest();
+        let told = match request {
+            ListOperation::Change { entries, again } => return self.change(&entries, again).await,
+            ListOperation::Sync(theirs) => return self.sync(theirs).await,
+            ListOperation::Touch(id) => {
+                let same = manifest.get(&id).cloned();
+                return self
+                    .commit(
+                        [(id, same)].into(),
+                        (&Entries::new(), Vec::new()),
+                        Changed::default(),
+                    )
+                    .await;
+            },
+            ListOperation::Diff { since, model } => ListResponse::Diff((
+                manifest.diff(since, model.as_deref()),
+                self.cached.summary(model),
+            )),
+            ListOperation::Read(ids) => {
+                let bodies = ids.iter().filter_map(|id| self.body(id).transpose());
+                ListResponse::Read(bodies.collect::<Result<_, _>>()?)
+            },
+            ListOperation::Page { after, limit } => {
+                let entries = manifest
+                    .after(&after)
+                    .filter(|(_, one)| one.content.is_some());
+                let page = entries
+                    .take(limit as usize)
+                    .map(|(id, one)| (id.clone(), one.clone()));
+                ListResponse::Page((page.collect(), self.cached.summary(None)))
+            },
+        };
+        self.writer.ensure_term()?;
+        Ok(told)
+    }
+
+    pub(super) fn body(&self, id: &str) -> Result<Option<String>, Refused> {
+        rows::body(self.shard.rows(), &self.list, id)
+    }
+
+    async fn change(&mut self, entries: &Entries, again: bool) -> Result<ListResponse, Refused> {
+        let (mut contents, mut changed) = (BTreeMap::new(), Changed::default());
+        for (id, entry) in entries {
+            let before = self.body(id)?;
+            if before.as_ref() != entry.as_ref().map(|entry| &entry.body) {
+                contents.insert(
+                    id.clone(),
+                    entry.as_ref().map(|entry| entry.content.clone()),
+                );
+            } else if !again {
+                // Of a repeated request it is the first sending that may have made it so.
+                continue;
+            }
+            match (before, entry) {
+                (_, None) => changed.removed.push(id.clone()),
+                (None, Some(_)) => changed.added.push(id.clone()),
+                (Some(_), Some(_)) => changed.replaced.push(id.clone()),
+            }
+        }
+        let tracked = self.tracked(entries)?;
+        self.commit(contents, (entries, tracked), changed).await
+    }
+
+    /// `tracked` are the rows for the link of the site.
+    pub(super) async fn commit(
+        &mut self,
+        contents: BTreeMap<String, Option<Content>>,
+        (entries, tracked): (&Entries, Vec<Write>),
+        changed: Changed,
+    ) -> Result<ListResponse, Refused> {
+        let (shard, manifest) = (self.shard, self.cached.manifest());
+        let full = |why: String| {
+            metrics::counter!(LISTS_FULL).increment(1);
+            Ok(ListResponse::Changed(Err(why)))
+        };
+        let edit = match manifest.edit(&contents, shard.common.clock.wall()) {
+            Ok(edit) => edit,
+            Err(why) => return full(why.to_string()),
+        };
+        let version = edit.head.version;
+        if edit.revisions.is_empty() {
+            self.writer.commit(tracked).await?;
+        } else if manifest.rows() == 0 && rows::lists(shard.rows())?.len() >= rows::LISTS_MAX {
+            return full(format!(
+                "the sites of a shard have at most {} lists together",
+                rows::LISTS_MAX
+            ));
+        } else {
+            let mut writes = rows::writes(&self.list, &edit, |id| {
+                Some(&entries.get(id)?.as_ref()?.body)
+            })?;
+            writes.extend(tracked);
+            self.writer.commit(writes).await?;
+            self.cached.adopt(edit);
+        }
+        Ok(ListResponse::Changed(Ok(Changed { version, ..changed })))
+    }
+}

@@ -1,0 +1,171 @@
+//! Executions of rollouts and commands, wherever their devices live.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use umbel_core::{
+    execution::{Counts, Rejection, Reply, Request, SiteReport},
+    ids::{ClientId, ShardId},
+    message::Message,
+    rollout::{Observed, Rollout},
+};
+
+use super::{
+    queries,
+    rpc::{
+        ExecutionCall, ExecutionPage, GetProgress, ListExecutions, ListSiteDevices, Listing, Of,
+        ReleaseDevices, ReleasePresentDevices, SiteListing,
+    },
+};
+use crate::{model::Refused, router::FleetRouter, rpc::route::Patience};
+
+/// The executions of the whole cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Executions(pub(crate) FleetRouter);
+
+/// How far a rollout is.
+#[derive(Clone, Debug, Default)]
+pub struct RolloutProgress {
+    /// In all.
+    pub observed: Observed,
+    /// In each shard.
+    pub shards: Vec<(ShardId, Counts)>,
+}
+
+impl FleetRouter {
+    /// There are none before every member of the cluster knows them.
+    pub fn executions(&self) -> Result<Executions, Refused> {
+        self.0.require::<ExecutionCall>()?;
+        Ok(Executions(self.clone()))
+    }
+}
+
+impl Executions {
+    /// Works on a request about one device. It is on its way, in order, at the first poll, and waits out a change of owners:
+    /// few devices say twice that they are done.
+    pub async fn request(
+        &self,
+        device: &ClientId,
+        request: Request,
+    ) -> Result<Result<Reply, Rejection>, Refused> {
+        let id = self.0.0.new_call().id;
+        let request = ExecutionCall {
+            device: device.clone(),
+            id: [id.gateway.0, id.boot, id.number],
+            request,
+        };
+        self.0.0.call_with(request, Patience::Long).await
+    }
+
+    /// How far each of these rollouts is, in their order. Counts are of all shards, or there are none.
+    pub async fn progress(&self, rollouts: &[&Rollout]) -> Result<Vec<RolloutProgress>, Refused> {
+        let ids: Vec<_> = rollouts.iter().map(|rollout| rollout.id()).collect();
+        let mut parts: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+        let request = |shards| GetProgress {
+            shards,
+            rollouts: ids.clone(),
+        };
+        for some in self.0.0.scatter(request).await? {
+            for (rollout, shard, progress) in some {
+                parts.entry(rollout).or_default().push((shard, progress));
+            }
+        }
+        let sums = rollouts.iter().map(|rollout| {
+            let mut sum = RolloutProgress::default();
+            sum.observed.is_settled = true;
+            for (shard, progress) in parts.remove(&rollout.id()).unwrap_or_default() {
+                sum.observed.counts += progress.counts;
+                sum.observed.is_settled &= progress.settled >= rollout.revision;
+                sum.shards.push((shard, progress.counts));
+            }
+            sum
+        });
+        Ok(sums.collect())
+    }
+
+    /// A page of executions.
+    pub async fn list(&self, listing: Listing) -> Result<ExecutionPage, Refused> {
+        let request = |shards| ListExecutions {
+            shards,
+            listing: listing.clone(),
+        };
+        let pages = match &listing.of {
+            Of::Rollout(_) | Of::Commands => self.0.0.scatter(request).await?,
+            Of::RolloutsOf(device) | Of::CommandsOf(device) => {
+                let shard = self.0.local().shard(device);
+                let page = self
+                    .0
+                    .0
+                    .call_shard(shard, request(vec![shard.id]), Patience::Long);
+                vec![Box::pin(page).await?]
+            },
+        };
+        Ok(queries::merge(pages, listing.limit))
+    }
+
+    /// A page of the devices that have open commands for a site. Fails until every node runs release 0.3.
+    pub async fn devices_of_site(&self, listing: SiteListing) -> Result<Vec<ClientId>, Refused> {
+        let request = |shards| ListSiteDevices {
+            shards,
+            listing: listing.clone(),
+        };
+        let mut devices = self.0.0.scatter(request).await?.concat();
+        devices.sort();
+        devices.truncate(listing.limit);
+        Ok(devices)
+    }
+
+    /// Stores the status that a site reports for a command. Fails until every node runs release 0.3.
+    pub async fn report_of_site(
+        &self,
+        device: &ClientId,
+        site: &str,
+        report: SiteReport,
+    ) -> Result<(), Refused> {
+        // The same release added both halves of command forwarding.
+        self.0.0.require::<ListSiteDevices>()?;
+        let request = Request::ReportOfSite(site.to_owned(), Box::new(report));
+        self.request(device, request).await.map(drop)
+    }
+
+    /// Whether this node drives rollouts: the owner of the first shard does. Two that both think so do no harm.
+    pub fn is_driver(&self) -> bool {
+        let first = self.0.local().shards.first();
+        first.is_some_and(|shard| shard.term().is_ok())
+    }
+
+    /// For the driver: releases devices of a rollout until each of these shards has released so many.
+    pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
+        let request = |shards: Vec<ShardId>| {
+            let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
+            ReleaseDevices {
+                rollout,
+                quotas: theirs.copied().collect(),
+            }
+        };
+        self.0.0.scatter(request).await.map(drop)
+    }
+
+    /// The same without absent devices, so a shard may stay below its quota. Owners of release 0.2 cannot leave them out.
+    pub async fn release_present(
+        &self,
+        rollout: u64,
+        quotas: &[(ShardId, u64)],
+    ) -> Result<(), Refused> {
+        if !self.0.0.supports::<ReleasePresentDevices>() {
+            return self.release(rollout, quotas).await;
+        }
+        let request = |shards: Vec<ShardId>| {
+            let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
+            ReleasePresentDevices {
+                rollout,
+                quotas: theirs.copied().collect(),
+            }
+        };
+        self.0.0.scatter(request).await.map(drop)
+    }
+
+    /// For the driver: publishes an event.
+    pub async fn publish(&self, event: Message) {
+        self.0.local().common.outbox.publish(Arc::new(event)).await;
+    }
+}

@@ -1,0 +1,230 @@
+//! The latest values of the devices of a shard: in memory only, for the next owner hears them with the next report.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
+
+use umbel_core::{
+    ids::{DeviceId, NodeId},
+    stream::{Latest, LatestValues, Layouts, Report},
+    time::Timestamp,
+};
+
+use crate::rpc::RequestId;
+
+/// Devices without a record that a shard keeps values of. Whoever may publish for others can make up any number of names.
+const UNREGISTERED_MAX: usize = 4_096;
+/// When there is no room for another, those go that have been silent for so long.
+const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
+/// They are looked for so often at most.
+const SWEEP_EVERY: Duration = Duration::from_mins(1);
+/// The most deleted devices that a shard remembers.
+const DELETED_MAX: usize = 4_096;
+
+/// A report with an older timestamp that arrives this soon after the last one is a backlog, and no news. Later, it is taken to
+/// come from a clock that was set back.
+const BACKLOG_WITHIN: Duration = Duration::from_mins(1);
+
+/// There is no room for one more device without a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Full;
+
+/// See the module. Devices with a record are bounded by the fleet.
+#[derive(Debug, Default)]
+pub(crate) struct LatestTable {
+    devices: HashMap<DeviceId, LatestValues>,
+    /// The same values by their arrival time, for the devices that send timestamps of their own.
+    arrivals: HashMap<DeviceId, LatestValues>,
+    /// Those of them without a record, and when each reported last.
+    unregistered: HashMap<DeviceId, Timestamp>,
+    /// The devices that this owner has deleted. Alerts must tell them from unregistered devices whose values were lost.
+    deleted: HashSet<DeviceId>,
+    swept_at: Timestamp,
+    layouts: Layouts,
+    /// The last batch of each gateway.
+    taken: BTreeMap<NodeId, RequestId>,
+}
+
+impl LatestTable {
+    /// Whether a batch comes for the first time. A gateway sends the next only when it is done with this one.
+    pub(crate) fn is_new(&mut self, batch: RequestId) -> bool {
+        let last = self.taken.get(&batch.gateway);
+        let is_new = last.is_none_or(|last| last.boot != batch.boot || last.number < batch.number);
+        if is_new {
+            self.taken.insert(batch.gateway, batch);
+        }
+        is_new
+    }
+
+    /// Takes the values of a report, and says how many of the device's metrics had to go for them.
+    pub(crate) fn add(&mut self, report: &Report, is_registered: bool) -> Result<usize, Full> {
+        if !is_registered {
+            self.admit(&report.device, report.received_at)?;
+        } else if !self.unregistered.is_empty() {
+            self.unregistered.remove(&report.device);
+        }
+        if report.readings.is_empty() {
+            return Ok(0);
+        }
+        if report.at != report.received_at || !self.arrivals.is_empty() {
+            self.note_arrival(report);
+        }
+        if let Some(latest) = self.devices.get_mut(&report.device) {
+            return Ok(latest.add(&report.readings, report.at, &mut self.layouts));
+        }
+        let first = LatestValues::new(&report.readings, report.at, &mut self.layouts);
+        self.devices.insert(report.device.clone(), first);
+        Ok(0)
+    }
+
+    fn note_arrival(&mut self, report: &Report) {
+        let Report {
+            device,
+            readings,
+            at,
+            received_at,
+            ..
+        } = report;
+        let measured = self.devices.get(device);
+        if *at != *received_at && !self.arrivals.contains_key(device) {
+            let first = || LatestValues::new(readings, *received_at, &mut self.layouts);
+            self.arrivals
+                .insert(device.clone(), measured.cloned().unwrap_or_else(first));
+        }
+        let Some(arrived) = self.arrivals.get_mut(device) else {
+            return;
+        };
+        let is_backlog = |(metric, _): (&str, f64)| {
+            measured
+                .and_then(|all| all.get(metric))
+                .is_some_and(|known| known.at > *at)
+                && arrived
+                    .get(metric)
+                    .is_some_and(|last| received_at.since(last.at) < BACKLOG_WITHIN)
+        };
+        if !readings.iter().all(is_backlog) {
+            arrived.add(readings, *received_at, &mut self.layouts);
+        }
+    }
+
+    /// The current value of a metric with its arrival time, which does not depend on the device's clock.
+    pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
+        self.arrivals
+            .get(device)
+            .or_else(|| self.of(device))?
+            .get(metric)
+    }
+
+    /// The devices that had no record when they last reported.
+    pub(crate) fn unregistered(&self) -> impl Iterator<Item = &DeviceId> {
+        self.unregistered.keys()
+    }
+
+    fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
+        if let Some(heard_at) = self.unregistered.get_mut(device) {
+            *heard_at = now;
+            return Ok(());
+        }
+        if self.unregistered.len() >= UNREGISTERED_MAX && now.since(self.swept_at) >= SWEEP_EVERY {
+            self.swept_at = now;
+            let is_silent =
+                |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
+            for (gone, _) in self.unregistered.extract_if(is_silent) {
+                self.devices.remove(&gone);
+                self.arrivals.remove(&gone);
+            }
+        }
+        if self.unregistered.len() >= UNREGISTERED_MAX {
+            return Err(Full);
+        }
+        self.unregistered.insert(device.clone(), now);
+        Ok(())
+    }
+
+    pub(crate) fn of(&self, device: &DeviceId) -> Option<&LatestValues> {
+        self.devices.get(device)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&DeviceId, &LatestValues)> {
+        self.devices.iter()
+    }
+
+    /// The device is gone.
+    pub(crate) fn forget(&mut self, device: &DeviceId) {
+        self.devices.remove(device);
+        self.arrivals.remove(device);
+        self.unregistered.remove(device);
+        if self.deleted.len() < DELETED_MAX {
+            self.deleted.insert(device.clone());
+        }
+    }
+
+    /// Whether this owner has deleted the device. It may have been registered again since.
+    pub(crate) fn was_deleted(&self, device: &DeviceId) -> bool {
+        self.deleted.contains(device)
+    }
+
+    /// Whether a device without a record has neither values nor a known deletion. After too many deletions, each such device
+    /// counts as deleted.
+    pub(crate) fn is_lost(&self, device: &DeviceId) -> bool {
+        !self.unregistered.contains_key(device)
+            && self.deleted.len() < DELETED_MAX
+            && !self.was_deleted(device)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::stream::Readings;
+
+    use super::*;
+
+    fn report(device: usize, at: Timestamp) -> Report {
+        let mut readings = Readings::default();
+        readings.push("a", 1.0).expect("a reading");
+        Report {
+            device: DeviceId::parse(&format!("d{device}")).expect("an id"),
+            stream: "s".into(),
+            at,
+            received_at: at,
+            readings,
+            event: None,
+        }
+    }
+
+    #[test]
+    fn a_value_is_as_fresh_as_its_arrival_and_a_backlog_is_no_news() {
+        let (mut table, hour) = (LatestTable::default(), Timestamp::from_millis(3_600_000));
+        let seconds = |seconds| hour + Duration::from_secs(seconds);
+        for (at, received_at, fresh_at) in [
+            (100, 9_000, 9_000),
+            (50, 9_001, 9_000),
+            (101, 9_002, 9_002),
+            (0, 9_062, 9_062),
+        ] {
+            let late = Report {
+                received_at: seconds(received_at),
+                ..report(1, seconds(at))
+            };
+            table.add(&late, true).expect("room");
+            let arrived = table.last_arrival(&late.device, "a").expect("a value");
+            assert_eq!(arrived.at, seconds(fresh_at));
+        }
+    }
+
+    #[test]
+    fn made_up_names_crowd_out_no_device_and_go_when_they_are_silent() {
+        let (mut table, now) = (LatestTable::default(), Timestamp::default());
+        for device in 0..UNREGISTERED_MAX {
+            assert_eq!(table.add(&report(device, now), false), Ok(0));
+        }
+        let one_more = UNREGISTERED_MAX;
+        assert_eq!(table.add(&report(one_more, now), false), Err(Full));
+        assert_eq!(table.add(&report(one_more + 1, now), true), Ok(0));
+        let later = now + UNREGISTERED_SILENCE;
+        assert_eq!(table.add(&report(0, later), false), Ok(0));
+        assert_eq!(table.add(&report(one_more, later), false), Ok(0));
+        assert_eq!(table.iter().count(), 3);
+    }
+}

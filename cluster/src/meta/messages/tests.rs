@@ -1,0 +1,340 @@
+//! What nodes of different releases say to each other, byte for byte: a rolling update breaks where one of these changes.
+
+use std::time::Duration;
+
+use umbel_core::cluster::{
+    Addresses, Command, NodeState, Profile, RequestId, Roles, Secret, Settings,
+};
+
+use super::*;
+
+fn addresses() -> Addresses {
+    Addresses {
+        link: ([10, 0, 0, 1], 7400).into(),
+        gossip: ([10, 0, 0, 1], 9).into(),
+        client: Some("a:1".to_owned()),
+    }
+}
+
+/// The address of `addresses`, as it is written: version 4, four bytes, a port.
+const ADDRESSES: &str = "000a000001fbe81c000a000001090103613a31";
+
+#[test]
+#[expect(clippy::too_many_lines, reason = "a list")]
+fn questions_keep_their_bytes() {
+    let (node, shard) = (NodeId(2), ShardId(300));
+    let (ones, twos) = ("01".repeat(32), "02".repeat(32));
+    let roles = Roles {
+        gateway: false,
+        ..Roles::default()
+    };
+    let profile = Profile {
+        addresses: addresses(),
+        zone: "z".to_owned(),
+        roles,
+        version: "0.1.0".to_owned(),
+    };
+    let lives = Duration::from_hours(1);
+    let replace_after = Some(lives);
+    let key = Secret::new(vec![7, 8]);
+    let (replicas, learners) = (vec![node, NodeId(3)], Vec::new());
+    let commands = [
+        (
+            Command::CreateToken {
+                hash: [1; 32],
+                lives,
+            },
+            format!("01{ones}fb100e00"),
+        ),
+        (
+            Command::Admit {
+                token: [1; 32],
+                key: [2; 32],
+                profile,
+            },
+            format!("02{ones}{twos}{ADDRESSES}017a01010005302e312e30"),
+        ),
+        (
+            Command::Report {
+                node,
+                addresses: addresses(),
+                version: "0.1.0".to_owned(),
+            },
+            format!("0302{ADDRESSES}05302e312e30"),
+        ),
+        (Command::SetRoles { node, roles }, "0402010100".to_owned()),
+        (
+            Command::SetZone {
+                node,
+                zone: "z".to_owned(),
+            },
+            "0502017a".to_owned(),
+        ),
+        (Command::Drain { node }, "0602".to_owned()),
+        (Command::Undrain { node }, "0702".to_owned()),
+        (Command::Drained { node }, "0802".to_owned()),
+        (Command::Remove { node, force: true }, "090201".to_owned()),
+        (
+            Command::Assign {
+                shard,
+                replicas,
+                learners,
+                epoch: 9,
+            },
+            "0afb2c010202030009".to_owned(),
+        ),
+        (
+            Command::Prefer {
+                shard,
+                node: Some(node),
+            },
+            "0bfb2c010102".to_owned(),
+        ),
+        (Command::RotateGossipKey { key }, "0c020708".to_owned()),
+        (
+            Command::Set {
+                settings: Settings { replace_after },
+            },
+            "0d01fb100e00".to_owned(),
+        ),
+        (Command::ForgetGossipKeys, "0e".to_owned()),
+    ];
+    for (command, golden) in commands {
+        let id = RequestId(5);
+        let ask = Ask::Command(Request { id, command });
+        assert_eq!(
+            hex::encode(frame(&ask)),
+            format!("02010005{golden}"),
+            "{ask:?}"
+        );
+    }
+    let fence = Fence {
+        term: Term(4),
+        epoch: 9,
+    };
+    let (voters, learners) = (BTreeSet::from([node]), BTreeSet::new());
+    for (order, golden) in [
+        (Order::Host, "00"),
+        (Order::Retire, "01"),
+        (Order::Change { voters, learners }, "02010200"),
+        (Order::Transfer { to: node }, "0302"),
+    ] {
+        let ask = Ask::Order {
+            fence,
+            shard,
+            order,
+        };
+        assert_eq!(
+            hex::encode(frame(&ask)),
+            format!("0201020409fb2c01{golden}")
+        );
+    }
+    assert_eq!(hex::encode(frame(&Ask::Observe)), "020101");
+    assert_eq!(hex::encode(frame(&Ask::Seal)), "020105");
+}
+
+#[test]
+fn changes_of_the_catalog_keep_their_bytes() {
+    use umbel_core::catalog::{Change, Conditions, Kind, Name, Revise, Tags, Verb};
+
+    let text = || "{}".to_owned();
+    let tags = || Some(Tags::OneOf(vec![7, 300]));
+    let asked = [
+        (Kind::Site, Verb::Create(text()), None, None),
+        (Kind::Group, Verb::Replace(text()), tags(), None),
+        (Kind::Policy, Verb::Merge(text()), None, Some(Tags::Any)),
+        (Kind::Role, Verb::Delete, None, None),
+        (Kind::User, Verb::Found(text()), None, None),
+        (Kind::Token, Verb::Delete, None, None),
+        (Kind::Session, Verb::Delete, None, None),
+        (Kind::Authority, Verb::Delete, None, None),
+        (Kind::Policy, Verb::Revise(Revise::Attach), None, None),
+    ]
+    .map(|(kind, verb, matches, differs)| {
+        let change = Change {
+            kind,
+            name: Name::parse("n").unwrap(),
+            verb,
+            conditions: Conditions { matches, differs },
+            by: "b".to_owned(),
+        };
+        let id = RequestId(5);
+        hex::encode(frame(&Ask::Catalog(CatalogRequest { id, change })))
+    });
+    let golden = [
+        "0201030500016e00027b7d00000162",
+        "0201030501016e01027b7d01010207fb2c01000162",
+        "0201030502016e02027b7d0001000162",
+        "0201030503016e0300000162",
+        "0201030504016e04027b7d00000162",
+        "0201030505016e0300000162",
+        "0201030506016e0300000162",
+        "0201030507016e0300000162",
+        "0201030502016e050300000162",
+    ];
+    assert_eq!(asked, golden);
+    assert_eq!(hex::encode(frame(&Ask::CatalogRevision)), "020104");
+}
+
+#[test]
+fn orders_about_certificates_keep_their_bytes() {
+    use umbel_core::{
+        certificate::{CertificateId, Order},
+        ids::DeviceId,
+        time::Timestamp,
+    };
+
+    let id = CertificateId::new([0xab; 32]);
+    let device = DeviceId::parse("d").unwrap();
+    let (made_before, until) = (Timestamp::from_millis(3), Timestamp::from_millis(300));
+    let orders = vec![
+        Order::Refuse { id, until },
+        Order::Admit { id, until },
+        Order::RefuseDevice {
+            device: device.clone(),
+            made_before,
+            until,
+        },
+        Order::AdmitDevice { device, until },
+    ];
+    let asked = hex::encode(frame(&Ask::Revoke(orders))).replace(&"ab".repeat(32), "ID");
+    let golden = "0201060400IDfb2c0101IDfb2c0102016403fb2c01030164fb2c01";
+    assert_eq!(asked, golden);
+    let answers = [Some(7), None].map(|row| hex::encode(wire::encode(&Answer::Revoked(row))));
+    assert_eq!(answers, ["01080107", "010800"]);
+}
+
+#[test]
+fn uses_of_tokens_keep_their_bytes() {
+    use umbel_core::{catalog::Name, time::Timestamp};
+
+    let uses = vec![(Name::parse("n").unwrap(), Timestamp::from_millis(300))];
+    assert_eq!(hex::encode(frame(&Ask::Uses(uses))), "02010701016efb2c01");
+}
+
+#[test]
+fn answers_about_the_catalog_keep_their_bytes() {
+    use umbel_core::catalog::{Fault, Kind, Name, Outcome, Rejected};
+
+    let name = || Name::parse("n").unwrap();
+    let fault = Fault {
+        pointer: "p".to_owned(),
+        detail: "d".to_owned(),
+    };
+    let (by, oldest) = (vec![(Kind::Role, name())], "o".to_owned());
+    let what = "w".into();
+    let answered = [
+        Ok(Outcome::Created(1)),
+        Ok(Outcome::Changed(2)),
+        Ok(Outcome::Unchanged(3)),
+        Ok(Outcome::Deleted(4)),
+        Err(Rejected::NotFound(Kind::Site, name())),
+        Err(Rejected::Exists(Kind::Site, name())),
+        Err(Rejected::Condition { current: Some(7) }),
+        Err(Rejected::Invalid(fault)),
+        Err(Rejected::InUse { by, all: 2 }),
+        Err(Rejected::TooLarge { bytes: 9, max: 8 }),
+        Err(Rejected::Full { what, max: 8 }),
+        Err(Rejected::TooOld { oldest }),
+    ]
+    .map(|decided| hex::encode(wire::encode(&Answer::Catalog(decided))));
+    let golden = [
+        "0106000001",
+        "0106000102",
+        "0106000203",
+        "0106000304",
+        "0106010000016e",
+        "0106010100016e",
+        "010601020107",
+        "0106010301700164",
+        "010601040103016e02",
+        "010601050908",
+        "01060106017708",
+        "01060107016f",
+    ];
+    assert_eq!(answered, golden);
+    let latest = Answer::CatalogRevision(300);
+    assert_eq!(hex::encode(wire::encode(&latest)), "0107fb2c01");
+}
+
+#[test]
+#[expect(clippy::too_many_lines, reason = "a list")]
+fn answers_keep_their_bytes() {
+    let (node, shard) = (NodeId(2), ShardId(3));
+    let text = |text: &'static str| text.into();
+    let state = |state| Rejected::NodeState { node, state };
+    for (rejected, golden) in [
+        (Rejected::NotInitialised, "00"),
+        (Rejected::AlreadyInitialised, "01"),
+        (Rejected::UnknownNode(node), "0202"),
+        (state(NodeState::Joining), "030200"),
+        (state(NodeState::Active), "030201"),
+        (state(NodeState::Draining), "030202"),
+        (state(NodeState::Drained), "030203"),
+        (state(NodeState::Removed), "030204"),
+        (state(NodeState::Leaving), "030205"),
+        (Rejected::AddressTaken(node), "0402"),
+        (
+            Rejected::LastNode {
+                node,
+                role: text("r"),
+            },
+            "05020172",
+        ),
+        (Rejected::Token, "06"),
+        (Rejected::UnknownShard(shard), "0703"),
+        (Rejected::Stale { shard, epoch: 9 }, "080309"),
+        (
+            Rejected::TooMany {
+                what: text("t"),
+                max: 7,
+            },
+            "09017407",
+        ),
+        (Rejected::Invalid { what: text("w") }, "0a0177"),
+        (
+            Rejected::TooOld {
+                release: text("1"),
+                oldest: text("2"),
+            },
+            "0b01310132",
+        ),
+        (Rejected::Needed { node, groups: 65 }, "0c0241"),
+    ] {
+        let answer = Answer::Decided(Err(rejected));
+        assert_eq!(
+            hex::encode(wire::encode(&answer)),
+            format!("010001{golden}")
+        );
+    }
+    let led = Led {
+        shard,
+        term: Term(4),
+        voters: BTreeSet::from([node]),
+        learners: BTreeSet::new(),
+        joint: true,
+        caught_up: BTreeSet::from([node]),
+    };
+    let holding = Holding {
+        hosted: BTreeSet::from([shard]),
+        led: vec![led],
+        full: true,
+        sync_ms: 8,
+        slow: false,
+    };
+    for (answer, golden) in [
+        (Answer::Decided(Ok(Outcome::Done)), "000000"),
+        (Answer::Decided(Ok(Outcome::Admitted(node))), "00000102"),
+        (Answer::NotLeader(Some(node)), "010102"),
+        (Answer::Unknown, "02"),
+        (Answer::Observed(holding), "030103010304010200010102010800"),
+        (Answer::Done, "04"),
+        (Answer::Failed("w".to_owned()), "050177"),
+    ] {
+        assert_eq!(
+            hex::encode(wire::encode(&answer)),
+            format!("01{golden}"),
+            "{answer:?}"
+        );
+    }
+}

@@ -1,0 +1,318 @@
+//! `umbel user` and `umbel token`: people and programs, one at a time.
+
+pub(super) mod login;
+
+use std::{process::ExitCode, time::Duration};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{
+    Listed, Printed,
+    args::{Asker, Output},
+    client::{Client, Method},
+    conclude,
+    failure::Failure,
+    list, noted,
+    show::{Style, cell, items, text},
+    table::{Cell, columns},
+};
+use crate::{Exit, clock};
+
+/// Subcommands of `umbel user` that call the API.
+#[derive(Clone, Debug, Subcommand)]
+pub enum UserCommand {
+    /// Create a user. The password is read from standard input.
+    #[command(alias = "add")]
+    Create {
+        /// User name.
+        name: String,
+        /// Role: `viewer`, `operator`, `admin` or a custom role. Can be repeated.
+        #[arg(long = "role", value_name = "ROLE", default_value = "viewer")]
+        roles: Vec<String>,
+        /// Full name of the user.
+        #[arg(long, value_name = "TEXT")]
+        full_name: Option<String>,
+        /// E-mail address of the user.
+        #[arg(long, value_name = "ADDRESS")]
+        email: Option<String>,
+    },
+    /// List users.
+    List,
+    /// Set a user's password and end their login sessions. The password is read from standard input.
+    Password {
+        /// User name.
+        name: String,
+    },
+    /// Disable a user. Their login sessions and API tokens also stop working.
+    Disable {
+        /// User name.
+        name: String,
+    },
+    /// Enable a disabled user.
+    Enable {
+        /// User name.
+        name: String,
+    },
+    /// Delete a user with their login sessions and API tokens.
+    Delete {
+        /// User name.
+        name: String,
+    },
+}
+
+/// Arguments of `umbel token`.
+#[derive(Clone, Debug, Args)]
+pub struct TokenArgs {
+    /// Connection and output options.
+    #[command(flatten)]
+    pub asker: Asker,
+    /// Subcommand to run.
+    #[command(subcommand)]
+    pub command: TokenCommand,
+}
+
+/// Subcommands of `umbel token`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum TokenCommand {
+    /// Create an API token. The secret is printed once and cannot be retrieved later.
+    Create {
+        /// Token name. It appears in `changed_by` as `token:NAME`.
+        name: String,
+        /// User that the token acts for.
+        #[arg(long, default_value = "admin")]
+        user: String,
+        /// Limit the token to the permissions of this role. Can be repeated. Default: all permissions of the user.
+        #[arg(long = "role", value_name = "ROLE")]
+        roles: Vec<String>,
+        /// Limit the token to the devices that match a query, such as `site:hq`.
+        #[arg(long, value_name = "QUERY")]
+        devices: Option<String>,
+        /// Lifetime of the token, such as `90d`. Default: no expiry.
+        #[arg(long, value_name = "SPAN", value_parser = lasts)]
+        expires: Option<Duration>,
+        /// Also allow the token to sign requests of AWS clients (`boto3`, `aws`). NAME is the access key ID.
+        #[arg(long)]
+        aws: bool,
+        /// Free-text description.
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// List API tokens without their secrets.
+    List,
+    /// Revoke an API token immediately.
+    #[command(alias = "delete")]
+    Revoke {
+        /// Token name.
+        name: String,
+    },
+}
+
+fn lasts(text: &str) -> Result<Duration, String> {
+    umbel_core::time::parse_span(text).ok_or_else(|| "write it like 12h or 90d".to_owned())
+}
+
+/// Runs one command about users.
+pub fn user(asker: &Asker, command: UserCommand) -> Exit<'_> {
+    Box::pin(async move {
+        let style = style(asker.output);
+        let done = async { about_user(&Client::of(&asker.connection)?, command, style).await };
+        conclude("user", done.await, style)
+    })
+}
+
+/// Runs one command about tokens.
+pub fn token(args: TokenArgs) -> Exit<'static> {
+    Box::pin(async move {
+        let style = style(args.asker.output);
+        let done =
+            async { about_token(&Client::of(&args.asker.connection)?, args.command, style).await };
+        conclude("token", done.await, style)
+    })
+}
+
+/// Makes an authority of the catalog, or gives it another certificate and key.
+pub(crate) async fn put_authority(asker: &Asker, name: &str, spec: &Value) -> ExitCode {
+    let done = async {
+        let path = ["api", "v1", "authorities", name];
+        let body = json!({ "spec": spec }).to_string();
+        Client::of(&asker.connection)?
+            .send(Method::PUT, &path, &[], Some(body), None)
+            .await?;
+        let has = |member: &str| spec.get(member).is_some_and(|member| !member.is_null());
+        let more = match (has("bootstrap"), has("key")) {
+            (true, _) => " for provisioning only",
+            (false, true) => " and signs with it",
+            (false, false) => "",
+        };
+        Ok(noted(format!("every node trusts {name}{more}\n")))
+    };
+    conclude("ca", done.await, style(asker.output))
+}
+
+fn style(output: Output) -> Style {
+    Style {
+        output,
+        ..Style::default()
+    }
+}
+
+const USERS: [&str; 3] = ["api", "v1", "users"];
+const TOKENS: [&str; 3] = ["api", "v1", "tokens"];
+
+async fn about_user(
+    client: &Client,
+    command: UserCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    let change = async |name: &str, spec: Value| {
+        let [api, version, users] = USERS;
+        let body = json!({ "spec": spec }).to_string();
+        let path = [api, version, users, name];
+        client
+            .send(Method::PATCH, &path, &[], Some(body), None)
+            .await
+    };
+    match command {
+        UserCommand::Create {
+            name,
+            roles,
+            full_name,
+            email,
+        } => {
+            let password = login::password()?;
+            let spec = json!({ "roles": roles, "full_name": full_name, "email": email, "password": password });
+            let body = json!({ "name": name, "spec": spec }).to_string();
+            client
+                .send(Method::POST, &USERS, &[], Some(body), None)
+                .await?;
+            Ok(noted(format!("{name} is created and can log in\n")))
+        },
+        UserCommand::List => {
+            let page = list(client, &USERS, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, users))
+        },
+        UserCommand::Password { name } => {
+            change(&name, json!({ "password": login::password()? })).await?;
+            Ok(noted(format!("the password of {name} is changed\n")))
+        },
+        UserCommand::Disable { name } => {
+            change(&name, json!({ "disabled": true })).await?;
+            Ok(noted(format!("{name} is disabled\n")))
+        },
+        UserCommand::Enable { name } => {
+            change(&name, json!({ "disabled": null })).await?;
+            Ok(noted(format!("{name} is enabled\n")))
+        },
+        UserCommand::Delete { name } => {
+            let [api, version, users] = USERS;
+            let path = [api, version, users, &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!(
+                "{name} is deleted, with all sessions and tokens\n"
+            )))
+        },
+    }
+}
+
+async fn about_token(
+    client: &Client,
+    command: TokenCommand,
+    style: Style,
+) -> Result<Printed, Failure> {
+    match command {
+        TokenCommand::Create {
+            name,
+            user,
+            roles,
+            devices,
+            expires,
+            aws,
+            description,
+        } => {
+            let now = clock::now();
+            let expires = expires.map(|span| (now + span).rfc3339());
+            let roles = Some(roles).filter(|roles| !roles.is_empty());
+            let spec = json!({
+                "user": user, "roles": roles, "devices": devices, "expires_at": expires, "description": description,
+                "aws": aws.then_some(true),
+            });
+            let body = json!({ "name": name, "spec": spec }).to_string();
+            let made = client
+                .send(Method::POST, &TOKENS, &[], Some(body), None)
+                .await?;
+            let shown = style.value(&made, |made, _| format!("{}\n", text(&made["token"])));
+            let of_aws = if aws {
+                format!(
+                    "for AWS clients: AWS_ACCESS_KEY_ID={name}, and this as AWS_SECRET_ACCESS_KEY\n"
+                )
+            } else {
+                String::new()
+            };
+            let note = format!("save it now: it cannot be shown again\n{of_aws}");
+            Ok(Printed { out: shown, note })
+        },
+        TokenCommand::List => {
+            let page: Listed = list(client, &TOKENS, Vec::new(), usize::MAX).await?;
+            Ok(page.print(style, tokens))
+        },
+        TokenCommand::Revoke { name } => {
+            let [api, version, tokens] = TOKENS;
+            let path = [api, version, tokens, &name];
+            client.send(Method::DELETE, &path, &[], None, None).await?;
+            Ok(noted(format!("{name} is revoked\n")))
+        },
+    }
+}
+
+/// The items of a list in a spec, for a cell.
+fn words(spec: &Value, member: &str) -> Cell {
+    let words = spec[member].as_array().into_iter().flatten();
+    let words: Vec<_> = words.filter_map(Value::as_str).collect();
+    Cell::new(&words.join(", "))
+}
+
+fn users(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|one| {
+        let spec = &one["spec"];
+        let state = match (&spec["disabled"], &spec["password"]) {
+            (Value::Bool(true), _) => "disabled",
+            (_, Value::Null) => "no password",
+            _ => "enabled",
+        };
+        vec![
+            cell(one, "name"),
+            words(spec, "roles"),
+            Cell::new(state),
+            cell(spec, "full_name"),
+            cell(spec, "email"),
+        ]
+    });
+    let head = ["NAME", "ROLES", "STATE", "FULL NAME", "EMAIL"];
+    columns(&head, rows.collect(), style.is_colored)
+}
+
+fn tokens(body: &Value, style: Style) -> String {
+    let rows = items(body, "items").map(|one| {
+        let spec = &one["spec"];
+        vec![
+            cell(one, "name"),
+            cell(spec, "user"),
+            words(spec, "roles"),
+            cell(spec, "devices"),
+            cell(spec, "expires_at"),
+            cell(one, "last_used_at"),
+            cell(spec, "description"),
+        ]
+    });
+    let head = [
+        "NAME",
+        "USER",
+        "ROLES",
+        "DEVICES",
+        "EXPIRES",
+        "LAST USED",
+        "DESCRIPTION",
+    ];
+    columns(&head, rows.collect(), style.is_colored)
+}

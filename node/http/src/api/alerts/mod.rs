@@ -1,0 +1,477 @@
+//! Alerts and the log of deliveries. Rules, channels and silences are made and changed as every resource of the catalog is.
+
+pub(crate) mod model;
+pub(super) mod preview;
+
+use std::time::Duration;
+
+use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::sleep;
+use umbel_actors::Refused;
+use umbel_core::{
+    access::Reach,
+    alert::{self, Listing},
+    catalog::{Change, Conditions, Kind, Name, Tags, Verb, members},
+    time::{Timestamp, parse_span},
+};
+use umbel_services::access::{Principal, Scope};
+
+use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
+use super::{
+    Context,
+    body::Shape,
+    catalog::{ResourcePath, problem, read},
+    input::{Paging, Parameters, Segments},
+    openapi::problems::{Always, OnChange, OnOne},
+    routes::{Route, routes},
+};
+use crate::{
+    audit,
+    problem::{Kind as Trouble, Problem},
+};
+
+/// Longest silence that is made for an alert: what is quiet for longer needs another rule.
+const SILENCE_MAX: Duration = Duration::from_hours(366 * 24);
+/// How often, and how many times, it is looked whether the evaluator has heard of a new silence.
+const LOOKS: (Duration, usize) = (Duration::from_millis(50), 40);
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list,
+        get,
+        acknowledge,
+        silence,
+        unsilence,
+        deliveries,
+        test,
+        preview::preview
+    ]
+}
+
+/// The path of an alert.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct AlertPath {
+    /// The alert ID.
+    #[param(example = 17)]
+    alert: u64,
+}
+
+/// Alert filters.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WhichAlerts {
+    /// Only alerts in this state. `open` matches every state except `resolved`.
+    #[param(
+        default = "all",
+        pattern = "^(all|open|pending|firing|acknowledged|silenced|resolved)$"
+    )]
+    state: Option<String>,
+    /// Only alerts of this rule.
+    #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    rule: Option<String>,
+}
+
+/// Delivery filters.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct WhichDeliveries {
+    /// Only deliveries through this channel.
+    #[param(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    channel: Option<String>,
+    /// Only deliveries about this alert.
+    #[param(value_type = u64, required = false)]
+    alert: Option<String>,
+}
+
+/// List alerts.
+///
+/// Open alerts come first, then recently resolved ones, each newest first.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/alerts",
+    permission = Scoped(Alerts, Read),
+    operation_id = "listAlerts",
+    tag = "alerts",
+    params(WhichAlerts, Paging),
+    responses(
+        (status = 200, description = "A page of alerts", body = Alerts,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let query: WhichAlerts = parameters.parse()?;
+    let listing = Listing {
+        states: states(query.state.as_deref().unwrap_or("all"))?,
+        ..paged(&parameters, ("rule", query.rule.as_deref()), &scope)?
+    };
+    let limit = parameters.limit()?;
+    let mut page = context
+        .services
+        .fleet
+        .alerts()?
+        .list(listing)
+        .await
+        .map_err(unserved)?;
+    let last = page
+        .alerts
+        .get(limit - 1)
+        .filter(|_| page.alerts.len() > limit);
+    let last = last.map(|last| format!("{}.{}", last.is_open(), last.id));
+    page.alerts.truncate(limit);
+    let problems = page.problems.into_iter().map(|(rule, detail)| RuleProblem {
+        rule: rule.into(),
+        detail,
+    });
+    Ok(parameters.page(last.as_deref(), |next| Alerts {
+        items: page.alerts.into_iter().map(Alert::from).collect(),
+        next,
+        evaluated_at: page.evaluated_at.map(Into::into),
+        problems: problems.collect(),
+    }))
+}
+
+/// Get an alert and its timeline.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/alerts/{alert}",
+    permission = Scoped(Alerts, Read),
+    operation_id = "getAlert",
+    tag = "alerts",
+    params(AlertPath),
+    responses((status = 200, description = "The alert", body = Alert), OnOne)
+)]
+async fn get(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(AlertPath { alert }): Segments<AlertPath>,
+) -> Result<Json<Alert>, Problem> {
+    Ok(Json(find(&context, &scope, alert).await?.into()))
+}
+
+/// Acknowledge an alert.
+///
+/// Channels receive no more reminders about it.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/alerts/{alert}/acknowledge",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "acknowledge"),
+    operation_id = "acknowledgeAlert",
+    tag = "alerts",
+    params(AlertPath),
+    request_body = Acknowledgement,
+    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
+)]
+async fn acknowledge(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert }): Segments<AlertPath>,
+    Shape(said): Shape<Acknowledgement>,
+) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
+    let before = to_change(&context, &scope, alert).await?;
+    let comment = said.comment.filter(|comment| !comment.trim().is_empty());
+    let store = context.services.fleet.alerts()?;
+    let done = store.acknowledge(alert, principal.name.to_string(), comment.clone());
+    let done = done.await.map_err(unserved)?;
+    let done = done.map_err(|why| Problem::new(Trouble::Conflict).with_detail(why.to_string()))?;
+    let change = match before.acknowledged_by {
+        Some(_) => audit::Change::Nothing,
+        None => audited(&json!({ "rule": done.rule, "group": done.group, "comment": comment })),
+    };
+    Ok((Extension(change), Json((*done).into())))
+}
+
+/// Silence an alert.
+///
+/// Creates a temporary silence named `alert-{alert}` for the rule and group of the alert.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/alerts/{alert}/silence",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "silence"),
+    operation_id = "silenceAlert",
+    tag = "alerts",
+    params(AlertPath),
+    request_body = NewSilence,
+    responses((status = 200, description = "The updated alert", body = Alert), OnChange)
+)]
+async fn silence(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert: id }): Segments<AlertPath>,
+    Shape(said): Shape<NewSilence>,
+) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
+    let duration =
+        parse_span(&said.duration).filter(|span| !span.is_zero() && *span <= SILENCE_MAX);
+    let duration = duration.ok_or_else(|| {
+        Problem::invalid(
+            "#/duration",
+            "invalid",
+            "must be like `30m`, `2h` or `7d`, and at most one year",
+        )
+    })?;
+    let mut alert = to_change(&context, &scope, id).await?;
+    let end = (context.services.clock.shared() + duration)
+        .millis()
+        .next_multiple_of(1000);
+    let spec = json!({
+        "rule": alert.rule,
+        "group": alert.by.as_ref().map(|_| &alert.group),
+        "ends_at": Timestamp::from_millis(end).rfc3339(),
+        "comment": said.comment.filter(|comment| !comment.trim().is_empty()),
+    });
+    let change = Change {
+        kind: Kind::Silence,
+        name: Name::parse(&format!("alert-{id}")).expect("a word and a number are a name"),
+        verb: Verb::Replace(spec.to_string()),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    let changed = context.services.catalog.change(change).await;
+    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    for _ in 0..LOOKS.1 {
+        if !matches!(
+            alert.state(),
+            alert::State::Firing | alert::State::Acknowledged
+        ) {
+            break;
+        }
+        sleep(LOOKS.0).await;
+        // The silence is made, whatever can be seen of it.
+        let Ok(now) = find(&context, &scope, id).await else {
+            break;
+        };
+        alert = now;
+    }
+    Ok((Extension(audited(&spec)), Json(alert.into())))
+}
+
+/// End the silence of an alert.
+///
+/// The silence must cover only the rule and group of this alert.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/alerts/{alert}/silence",
+    permission = Scoped(Alerts, Write),
+    audit = ("alert", "unsilence"),
+    operation_id = "unsilenceAlert",
+    tag = "alerts",
+    params(AlertPath),
+    responses((status = 204, description = "The silence was deleted"), OnChange)
+)]
+async fn unsilence(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(AlertPath { alert: id }): Segments<AlertPath>,
+) -> Result<StatusCode, Problem> {
+    let alert = to_change(&context, &scope, id).await?;
+    let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
+    let found = alert.silenced_by.as_ref().and_then(|name| {
+        let stored = read(&context, |catalog| {
+            catalog.get(Kind::Silence, name).cloned()
+        })?;
+        Some((alert::Silence::of(name, &stored)?, stored.revision))
+    });
+    let (silence, revision) =
+        found.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
+    let group = alert.by.as_ref().map(|_| &alert.group);
+    if silence.rule.as_ref() != Some(&alert.rule) || silence.group.as_ref() != group {
+        return Err(conflict(format!(
+            "the silence `{}` also covers other alerts: delete it by its name",
+            silence.name
+        )));
+    }
+    let change = Change {
+        kind: Kind::Silence,
+        name: silence.name,
+        verb: Verb::Delete,
+        conditions: Conditions {
+            matches: Some(Tags::OneOf(vec![revision])),
+            differs: None,
+        },
+        by: principal.name.to_string(),
+    };
+    match context.services.catalog.change(change).await {
+        Ok(_) => Ok(StatusCode::NO_CONTENT),
+        Err(umbel_services::catalog::Refused::Rejected(_)) => Err(conflict(
+            "another request changed the silence: read it again".to_owned(),
+        )),
+        Err(refused) => Err(problem(refused, &Conditions::default())),
+    }
+}
+
+/// List notification deliveries.
+///
+/// Newest first.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/deliveries",
+    permission = Scoped(Alerts, Read),
+    operation_id = "listDeliveries",
+    tag = "alerts",
+    params(WhichDeliveries, Paging),
+    responses(
+        (status = 200, description = "A page of deliveries", body = Deliveries,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+async fn deliveries(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    // The description says `int64`.
+    let number = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
+    let query: WhichDeliveries = parameters.parse()?;
+    let alert = query.alert.as_deref().map(|text| number(text).ok_or(()));
+    let listing = Listing {
+        alert: alert.transpose().map_err(|()| {
+            Problem::invalid(
+                "query:alert",
+                "malformed",
+                "`alert` must be the number of an alert",
+            )
+        })?,
+        ..paged(&parameters, ("channel", query.channel.as_deref()), &scope)?
+    };
+    let limit = parameters.limit()?;
+    let mut page = context
+        .services
+        .fleet
+        .alerts()?
+        .deliveries(listing)
+        .await
+        .map_err(unserved)?;
+    let last = page.get(limit - 1).filter(|_| page.len() > limit);
+    let last = last.map(|last| format!("false.{}", last.id));
+    page.truncate(limit);
+    Ok(parameters.page(last.as_deref(), |next| Deliveries {
+        items: page.into_iter().map(Delivery::from).collect(),
+        next,
+    }))
+}
+
+/// Send a test message through a channel.
+///
+/// The node that receives the request makes one attempt. `status` shows whether the message was delivered.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/channels/{name}/test",
+    permission = Scoped(Catalog(Kind::Channel), Write),
+    audit = ("channel", "test"),
+    operation_id = "testChannel",
+    tag = "alerts",
+    params(ResourcePath),
+    responses((status = 200, description = "The result", body = Delivery), OnOne)
+)]
+async fn test(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<Delivery>, Problem> {
+    let service = &context.services.alerts;
+    let tested = service.test(&name).await;
+    let tested = tested.ok_or_else(|| Problem::not_found("channel", name.as_str()))?;
+    Ok(Json(tested.into()))
+}
+
+fn states(word: &str) -> Result<Vec<alert::State>, Problem> {
+    let is_meant = |state: &alert::State| {
+        word == "all"
+            || word == state.as_str()
+            || (word == "open" && *state != alert::State::Resolved)
+    };
+    let states: Vec<_> = alert::State::ALL.into_iter().filter(is_meant).collect();
+    if states.is_empty() {
+        let detail =
+            "`state` must be all, open, pending, firing, acknowledged, silenced or resolved";
+        return Err(Problem::invalid("query:state", "malformed", detail));
+    }
+    Ok(states)
+}
+
+/// A page and one more, which tells whether there is a next, of what `parameter` names.
+fn paged(
+    parameters: &Parameters,
+    (parameter, value): (&str, Option<&str>),
+    scope: &Scope,
+) -> Result<Listing, Problem> {
+    let name = value.map(Name::parse).transpose();
+    let wrong = |error: umbel_core::catalog::NameError| {
+        Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
+    };
+    Ok(Listing {
+        name: name.map_err(wrong)?,
+        after: parameters.after(|key| {
+            let (is_open, id) = key.split_once('.')?;
+            Some((is_open.parse().ok()?, id.parse().ok()?))
+        })?,
+        limit: u32::try_from(parameters.limit()? + 1).unwrap_or(u32::MAX),
+        ..within(scope)?
+    })
+}
+
+fn within(scope: &Scope) -> Result<Listing, Problem> {
+    let within = match &scope.0 {
+        Reach::Nothing => return Err(Problem::new(Trouble::Forbidden)),
+        Reach::Devices(devices) => Some(devices.clone()),
+        Reach::Everything => None,
+    };
+    Ok(Listing {
+        within,
+        limit: 1,
+        ..Listing::default()
+    })
+}
+
+async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+    let listing = Listing {
+        alert: Some(id),
+        ..within(scope)?
+    };
+    let mut page = context
+        .services
+        .fleet
+        .alerts()?
+        .list(listing)
+        .await
+        .map_err(unserved)?;
+    page.alerts
+        .pop()
+        .ok_or_else(|| Problem::not_found("alert", &id.to_string()))
+}
+
+async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+    let alert = find(context, scope, id).await?;
+    if !alert.is_within(&scope.0, true) {
+        let detail = "this alert is about the cluster: use credentials without a device scope";
+        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+    }
+    Ok(alert)
+}
+
+fn audited(what: &serde_json::Value) -> audit::Change {
+    audit::Change::patched(None, &members(&what.to_string()).unwrap_or_default())
+}
+
+/// The usual words speak of a device.
+fn unserved(why: Refused) -> Problem {
+    if matches!(why, Refused::Unavailable | Refused::NotOwner) {
+        return Problem::from(why)
+            .with_detail("alerts are stored in shard 0, which is unavailable: retry later");
+    }
+    why.into()
+}

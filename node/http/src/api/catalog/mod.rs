@@ -1,0 +1,473 @@
+//! The catalog: one set of handlers for all kinds of resources. They are described once for each kind, in its words
+//! ([`kinds`]).
+
+pub(super) mod built_in_policies;
+mod configured;
+mod counts;
+mod dependents;
+pub(super) mod form_hints;
+mod input;
+pub(super) mod kinds;
+pub(crate) mod model;
+mod settings;
+mod write;
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
+use umbel_services::{
+    access::{Scope, visibility},
+    catalog::Refused,
+};
+
+use self::{
+    input::{Definition, conditions},
+    model::{AnyDefinition, AnyResource, AnyResources, AnyRevisions},
+    write::Asked,
+};
+use super::{
+    Context, body,
+    input::{Only, Paging, Parameters, Segments, Unless},
+    openapi::problems::{OnDevice, OnWrite},
+    routes::{Route, routes},
+};
+use crate::{
+    etag::{self, Preconditions},
+    problem::{Kind as Trouble, Problem},
+};
+
+/// Bytes of the specs on a page: it may hold a thousand resources of 64 KiB.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// Lists the routes of all kinds except sessions, which have routes of their own.
+pub(super) fn routes() -> Vec<Route> {
+    let per_kind = [
+        list_route,
+        create_route,
+        get_route,
+        put_route,
+        patch_route,
+        delete_route,
+        revisions_route,
+    ];
+    let mut all = routes![built_in_policies::list];
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.is_written()) {
+        all.extend(per_kind.map(|route| route(kind)));
+    }
+    all
+}
+
+/// The path of a resource.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct ResourcePath {
+    /// The name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "hq")]
+    pub(super) name: Name,
+}
+
+/// The dry-run option.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Trying {
+    /// Return the response without changing anything.
+    #[param(required = false, default = false)]
+    dry_run: bool,
+}
+
+/// Whether a deletion ignores dependents.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Forcing {
+    /// Delete the resource even if resources, devices or certificates depend on it.
+    #[param(required = false, default = false)]
+    force: bool,
+}
+
+/// List the resources of this kind.
+///
+/// Sorted by name.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/Anys",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
+    operation_id = "listAnys",
+    tag = "catalog",
+    params(Paging),
+    responses(
+        (status = 200, description = "A page of resources", body = AnyResources,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        OnDevice
+    )
+)]
+async fn list(
+    State(context): State<Context>,
+    Extension(kind): Extension<Kind>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let limit = parameters.limit()?;
+    let after = parameters.after(|key| Name::parse(key).ok())?;
+    let services = &context.services;
+    let hidden = visibility::hidden(services, &scope, kind).await?;
+    let (found, is_more) = read(&context, |catalog| {
+        let mut found: Vec<(Name, Arc<Resource>)> = Vec::new();
+        let mut bytes = 0;
+        let all = catalog.list(kind, after.as_ref());
+        for (name, resource) in
+            all.filter(|(name, _)| scope.shows(kind, name) && !hidden.contains(name))
+        {
+            if found.len() == limit || bytes > PAGE_BYTES_MAX {
+                return (found, true);
+            }
+            bytes += resource.spec.len();
+            found.push((name.clone(), Arc::clone(resource)));
+        }
+        (found, false)
+    });
+    let last = found.last().filter(|_| is_more);
+    let last = last.map(|(name, _)| name.as_str());
+    let mut items = Vec::with_capacity(found.len());
+    for (name, resource) in &found {
+        let resource = visibility::redacted(services, &scope, kind, Arc::clone(resource)).await;
+        items.push(AnyResource::new(kind, name, &resource));
+    }
+    counts::add(&context, &scope, kind, &mut items).await;
+    super::sinks::add_status(&context, &scope, kind, &mut items).await;
+    configured::mark(&context, kind, &mut items);
+    let configured = match &after {
+        None => configured::list(&context, kind),
+        Some(_) => Vec::new(),
+    };
+    Ok(parameters.page(last, |next| AnyResources {
+        items,
+        next,
+        configured,
+    }))
+}
+
+/// Create a resource.
+///
+/// Fails if the resource already exists.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/Anys",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "create"),
+    operation_id = "createAny",
+    tag = "catalog",
+    params(Trying),
+    request_body = AnyDefinition,
+    responses(
+        (status = 201, description = "The resource was created", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"), ("Location" = String, description = "The URL path"))),
+        OnWrite
+    )
+)]
+async fn create(
+    State(context): State<Context>,
+    asked: Asked,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let definition = Definition::read(&headers, &body, body::JSON, asked.kind, None)?;
+    let location = format!("/api/v1/{}/{}", asked.kind.plural(), definition.name);
+    let verb = Verb::Create(definition.spec);
+    let wish = asked.wish(definition.name, verb, Conditions::default());
+    let mut response = wish.carry_out(&context).await?;
+    if let Ok(location) = HeaderValue::try_from(location) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    Ok(response)
+}
+
+/// Get a resource.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
+    operation_id = "getAny",
+    tag = "catalog",
+    params(ResourcePath, Unless),
+    responses(
+        (status = 200, description = "The resource", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"))),
+        (status = 304, description = "Not modified"),
+        OnDevice
+    )
+)]
+async fn get(
+    State(context): State<Context>,
+    Extension(kind): Extension<Kind>,
+    scope: Scope,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let found = read(&context, |catalog| catalog.get(kind, &name).cloned());
+    let found = found.ok_or_else(|| {
+        let elsewhere = configured::elsewhere(&context, kind, &name);
+        elsewhere.map_or_else(
+            || unknown(kind, &name),
+            |detail| Problem::new(Trouble::NotFound).with_detail(detail),
+        )
+    })?;
+    let found = visible(&context, &scope, (kind, &name), found).await?;
+    let found = found.ok_or_else(|| unknown(kind, &name))?;
+    let revision = Some(found.revision);
+    if conditions
+        .if_none_match
+        .is_some_and(|condition| condition.holds(revision))
+    {
+        let tag = (header::ETAG, etag::of(found.revision));
+        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+    }
+    let mut resource = AnyResource::new(kind, &name, &found);
+    let one = std::slice::from_mut(&mut resource);
+    counts::add(&context, &scope, kind, one).await;
+    super::sinks::add_status(&context, &scope, kind, one).await;
+    configured::mark(&context, kind, one);
+    let tag = (header::ETAG, etag::of(found.revision));
+    Ok(([tag], Json(resource)).into_response())
+}
+
+/// Create or replace a resource.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "change"),
+    operation_id = "putAny",
+    tag = "catalog",
+    params(ResourcePath, Trying, Only, Unless),
+    request_body = AnyDefinition,
+    responses(
+        (status = 200, description = "The resource was updated, or was already up to date", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"))),
+        (status = 201, description = "The resource was created", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"))),
+        OnWrite
+    )
+)]
+async fn put(
+    State(context): State<Context>,
+    asked: Asked,
+    path: Segments<ResourcePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let wish = asked.defined(path, &headers, &body, (body::JSON, Verb::Replace))?;
+    wish.carry_out(&context).await
+}
+
+/// Update a resource with a JSON merge patch.
+#[umbel_macros::route(
+    patch,
+    path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Write),
+    audit = (kind.singular(), "change"),
+    operation_id = "patchAny",
+    tag = "catalog",
+    params(ResourcePath, Trying, Only),
+    request_body(content = AnyDefinition, content_type = "application/merge-patch+json"),
+    responses(
+        (status = 200, description = "The resource was updated", body = AnyResource,
+            headers(("ETag" = String, description = "The revision"))),
+        OnWrite
+    )
+)]
+async fn patch(
+    State(context): State<Context>,
+    asked: Asked,
+    path: Segments<ResourcePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let wish = asked.defined(path, &headers, &body, (body::MERGE_PATCH, Verb::Merge))?;
+    wish.carry_out(&context).await
+}
+
+/// Delete a resource.
+///
+/// Returns 409 and a list of `dependents` if the resource is in use.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/Anys/{name}",
+    per_kind,
+    permission = Scoped(Catalog(kind), Delete),
+    audit = (kind.singular(), "delete"),
+    operation_id = "deleteAny",
+    tag = "catalog",
+    params(ResourcePath, Trying, Forcing, Only),
+    responses((status = 204, description = "Deleted"), OnWrite)
+)]
+async fn delete(
+    State(context): State<Context>,
+    asked: Asked,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let conditions = conditions(&headers)?;
+    if parameters.parse::<Forcing>()?.force {
+        let wish = asked.wish(name, Verb::Delete, conditions.forced());
+        return wish.carry_out(&context).await;
+    }
+    asked.delete_unused(&context, name, conditions).await
+}
+
+/// List the stored revisions of a resource.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/Anys/{name}/revisions",
+    per_kind,
+    permission = Scoped(Catalog(kind), Read),
+    operation_id = "listAnyRevisions",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "The revisions", body = AnyRevisions), OnDevice)
+)]
+async fn revisions(
+    State(context): State<Context>,
+    Extension(kind): Extension<Kind>,
+    scope: Scope,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<AnyRevisions>, Problem> {
+    let current = read(&context, |catalog| catalog.get(kind, &name).cloned());
+    let current = current.ok_or_else(|| unknown(kind, &name))?;
+    let current = visible(&context, &scope, (kind, &name), current).await?;
+    let current = current.ok_or_else(|| unknown(kind, &name))?;
+    let older = context.services.catalog.older(kind, &name);
+    let older = older.map_err(|refused| problem(refused, &Conditions::default()))?;
+    // A change may have come between the two.
+    let older = older.into_iter().flatten();
+    let older = older.filter(|older| older.revision < current.revision);
+    let mut items = vec![AnyResource::new(kind, &name, &current)];
+    for older in older.collect::<Vec<_>>() {
+        let older = visible(&context, &scope, (kind, &name), Arc::new(older)).await?;
+        items.extend(older.map(|older| AnyResource::new(kind, &name, &older)));
+    }
+    Ok(Json(AnyRevisions { items }))
+}
+
+/// The part of a resource that the scope shows, if any.
+async fn visible(
+    context: &Context,
+    scope: &Scope,
+    (kind, name): (Kind, &Name),
+    resource: Arc<Resource>,
+) -> Result<Option<Arc<Resource>>, Problem> {
+    let services = &context.services;
+    if !visibility::is_visible(services, scope, (kind, name), &resource).await? {
+        return Ok(None);
+    }
+    Ok(Some(
+        visibility::redacted(services, scope, kind, resource).await,
+    ))
+}
+
+/// The resource as a change left it, though others may have changed it since.
+fn made(
+    context: &Context,
+    kind: Kind,
+    name: &Name,
+    revision: u64,
+) -> Result<Arc<Resource>, Problem> {
+    let is_it = |resource: &Resource| resource.revision == revision;
+    let current = read(context, |catalog| catalog.get(kind, name).cloned());
+    if let Some(current) = current.filter(|current| is_it(current)) {
+        return Ok(current);
+    }
+    let older = context.services.catalog.older(kind, name);
+    let older = older.ok().flatten().unwrap_or_default();
+    let found = older.into_iter().find(is_it).map(Arc::new);
+    found.ok_or_else(|| {
+        Problem::new(Trouble::OutcomeUnknown)
+            .with_detail("the change was applied, but another request has changed the resource since: read it again")
+    })
+}
+
+pub(super) fn read<T>(context: &Context, read: impl FnOnce(&Catalog) -> T) -> T {
+    context.services.catalog.read(read)
+}
+
+fn unknown(kind: Kind, name: &Name) -> Problem {
+    Problem::not_found(kind.singular(), name.as_str())
+}
+
+/// A refusal in the words of the API.
+pub(super) fn problem(refused: Refused, conditions: &Conditions) -> Problem {
+    let detail = refused.to_string();
+    let trouble = match refused {
+        Refused::Rejected(rejected) => match rejected {
+            Rejected::NotFound(kind, name) => return unknown(kind, &name),
+            Rejected::Condition { current } => {
+                let header = match conditions.matches {
+                    Some(_) => "If-Match",
+                    None => "If-None-Match",
+                };
+                return Problem::precondition_failed(header, current);
+            },
+            Rejected::Invalid(fault) => {
+                let pointer = format!("#{}", fault.pointer);
+                return Problem::invalid(pointer, "invalid", fault.detail);
+            },
+            Rejected::TooLarge { .. } => Trouble::TooLarge,
+            Rejected::InUse { by, .. } => {
+                let mut problem = Problem::new(Trouble::Conflict).with_detail(detail);
+                problem.dependents = dependents::of_resources(by);
+                return problem;
+            },
+            Rejected::Exists(..)
+            | Rejected::Full { .. }
+            | Rejected::State(_)
+            | Rejected::TooOld { .. } => Trouble::Conflict,
+        },
+        Refused::Forbidden(_) => Trouble::Forbidden,
+        Refused::NoQuorum => Trouble::NoQuorum,
+        Refused::StorageFull => Trouble::StorageFull,
+        Refused::Unknown => Trouble::OutcomeUnknown,
+        Refused::Busy(_) => Trouble::Overloaded,
+        Refused::Internal(_) => return Problem::new(Trouble::Internal),
+    };
+    Problem::new(trouble).with_detail(detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catalog_errors_map_to_problem_types() {
+        for (refused, status, slug) in [
+            (Refused::NoQuorum, 503, "no-quorum"),
+            (Refused::StorageFull, 503, "storage-full"),
+            (Refused::Unknown, 504, "outcome-unknown"),
+            (Refused::Internal("x".to_owned()), 500, "internal"),
+            (
+                Rejected::TooOld {
+                    oldest: "0.1.0".to_owned(),
+                }
+                .into(),
+                409,
+                "conflict",
+            ),
+        ] {
+            let kind = problem(refused, &Conditions::default()).kind;
+            assert_eq!((kind.status().as_u16(), kind.slug()), (status, slug));
+        }
+    }
+}

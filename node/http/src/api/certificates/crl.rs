@@ -1,0 +1,82 @@
+//! Revocation lists of authorities, for servers that are not ours.
+
+use axum::{
+    extract::State,
+    http::header,
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use umbel_core::catalog::Name;
+use umbel_pki::revocation_list_pem;
+use umbel_services::certificates::Unsigned;
+
+use crate::{
+    api::{
+        Context,
+        input::{Parameters, Segments},
+        openapi::problems::OnOne,
+    },
+    problem::{Kind, Problem},
+};
+
+/// The path of a CA.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct AuthorityPath {
+    /// The name.
+    #[param(example = "default")]
+    name: String,
+}
+
+/// The encoding of a CRL.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Form {
+    /// `der` or `pem`. Default: `der`.
+    #[param(pattern = "^(der|pem)$")]
+    format: Option<String>,
+}
+
+/// Get the certificate revocation list (CRL) of a CA.
+///
+/// The CRL follows RFC 5280 and is valid for one week.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/authorities/{name}/crl",
+    permission = Scoped(Catalog(Kind::Authority), Read),
+    operation_id = "getAuthorityCrl",
+    tag = "certificates",
+    params(AuthorityPath, Form),
+    responses(
+        (status = 200, description = "The CRL", body = Vec<u8>, content_type = "application/pkix-crl"),
+        OnOne
+    )
+)]
+pub(crate) async fn get(
+    State(context): State<Context>,
+    Segments(AuthorityPath { name }): Segments<AuthorityPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let query: Form = parameters.parse()?;
+    let is_pem = match query.format.as_deref() {
+        None | Some("der") => false,
+        Some("pem") => true,
+        Some(_) => {
+            let detail = "the format must be `der` or `pem`";
+            return Err(Problem::invalid("query:format", "unknown-format", detail));
+        },
+    };
+    let name = Name::parse(&name).map_err(|_no_name| Problem::not_found("authority", &name))?;
+    let list = context.services.issuer.revocation_list(&name).await;
+    if let Err(Unsigned::Nobody(why)) = list {
+        return Err(Problem::new(Kind::NotFound).with_detail(why));
+    }
+    let list = list?;
+    Ok(if is_pem {
+        let kind = [(header::CONTENT_TYPE, "application/x-pem-file")];
+        (kind, revocation_list_pem(&list)).into_response()
+    } else {
+        ([(header::CONTENT_TYPE, "application/pkix-crl")], list).into_response()
+    })
+}

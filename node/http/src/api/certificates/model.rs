@@ -1,0 +1,156 @@
+//! Certificates of devices.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{certificate, ids::ClientId};
+use umbel_services::{certificates::Changed, time::Moment};
+use utoipa::ToSchema;
+
+/// A page of certificates.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Certificates {
+    /// The certificates.
+    pub items: Vec<Certificate>,
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// The record of a certificate.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Certificate {
+    /// The SHA-256 hash of the DER encoding.
+    #[schema(pattern = "^[0-9a-f]{64}$")]
+    pub id: String,
+    /// `pending_activation`, `active`, `inactive` or `revoked`.
+    #[schema(example = "active")]
+    pub status: String,
+    /// The device that the certificate belongs to.
+    pub device: Option<String>,
+    /// The common name of the subject.
+    pub common_name: Option<String>,
+    /// The serial number in hex.
+    pub serial: Option<String>,
+    /// The certificate ID of the issuing CA.
+    pub issuer: Option<String>,
+    /// The start of the validity period.
+    pub not_before: Option<Moment>,
+    /// The end of the validity period.
+    pub not_after: Option<Moment>,
+    /// The attached policies.
+    pub policies: Vec<String>,
+    /// How the certificate was registered, such as `ca` or `api`.
+    pub origin: Option<String>,
+    /// When the certificate was registered.
+    pub made_at: Moment,
+    /// When the record was last changed.
+    pub changed_at: Moment,
+    /// When the device last used the certificate for a connection or a request, to the hour.
+    pub last_used: Option<Moment>,
+    /// The revision. It increases with each change.
+    pub revision: u64,
+    /// The certificate as PEM, if Umbel has received it. Omitted in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pem: Option<String>,
+}
+
+impl From<certificate::Certificate> for Certificate {
+    fn from(known: certificate::Certificate) -> Self {
+        let text = |text: String| (!text.is_empty()).then_some(text);
+        // Of one that nobody has shown only its name is known.
+        let is_seen = !known.serial.is_empty();
+        let policies = known.policies.iter();
+        Self {
+            id: known.id.to_string(),
+            status: known.status.to_string(),
+            device: known.device.map(String::from),
+            common_name: text(known.common_name),
+            serial: text(known.serial),
+            issuer: known.issuer.map(|issuer| issuer.to_string()),
+            not_before: is_seen.then_some(known.not_before.into()),
+            not_after: is_seen.then_some(known.not_after.into()),
+            policies: policies.map(|policy| policy.as_str().to_owned()).collect(),
+            origin: text(known.origin),
+            made_at: known.made_at.into(),
+            changed_at: known.changed_at.into(),
+            last_used: known.last_used.map(Moment),
+            revision: known.revision,
+            pem: text(known.pem),
+        }
+    }
+}
+
+/// A certificate to register.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewCertificate {
+    /// The certificate as PEM.
+    #[schema(max_length = 4096)]
+    pub pem: String,
+    /// The initial status. Default: `active`.
+    #[serde(default)]
+    #[schema(required = false, example = "active")]
+    pub status: Option<String>,
+    /// The device ID, if it differs from the common name.
+    #[serde(default)]
+    #[schema(required = false)]
+    pub device: Option<String>,
+    /// The origin to record. Default: `api`.
+    #[serde(default)]
+    #[schema(required = false, max_length = 64)]
+    pub origin: Option<String>,
+}
+
+/// Options for revoking the certificates of a device.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeviceRevocation {
+    /// Until this time, reject all certificates issued for the device before now, including unregistered ones.
+    #[serde(default)]
+    #[schema(required = false, value_type = Option<Moment>)]
+    pub until: Option<String>,
+    /// Blocks the device for as long as any of its current certificates can be valid. `until` takes precedence.
+    #[serde(default)]
+    #[schema(required = false)]
+    pub block: bool,
+}
+
+/// The result of a certificate change.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct CertificatesChanged {
+    /// The certificates after the change.
+    pub certificates: Vec<Certificate>,
+    /// The clients that used the certificates and were disconnected.
+    pub disconnected: Vec<String>,
+    /// The clients that are still connected because their node did not respond in time. That node disconnects them when it learns
+    /// of the change.
+    pub remaining: Vec<String>,
+}
+
+impl From<Changed> for CertificatesChanged {
+    fn from(changed: Changed) -> Self {
+        let names = |clients: Vec<ClientId>| clients.into_iter().map(String::from).collect();
+        let certificates = changed.certificates.into_iter();
+        Self {
+            certificates: certificates.map(|one| short(one.into())).collect(),
+            disconnected: names(changed.disconnected),
+            remaining: names(changed.remaining),
+        }
+    }
+}
+
+/// As lists have it.
+pub(crate) fn short(certificate: Certificate) -> Certificate {
+    Certificate {
+        pem: None,
+        ..certificate
+    }
+}
+
+/// Certificate counts by month of expiry.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct CertificateEnds {
+    /// Counts by month, such as `2027-03`. Months without an expiry are omitted.
+    pub months: BTreeMap<String, u64>,
+}

@@ -1,0 +1,93 @@
+//! Policies of certificates.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use umbel_core::{access::Grant, catalog::Name};
+use umbel_services::{
+    access::{Grantor, Principal, Scope},
+    certificates::policies::{self, Changed},
+};
+
+use super::{CertificatePath, known, model::Certificate as Shown};
+use crate::{
+    api::{Context, input::Segments, openapi::problems::OnWrite},
+    audit::{About, policy_change},
+    problem::Problem,
+};
+
+/// The path of a policy attachment.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct AttachmentPath {
+    /// The certificate ID: the SHA-256 hash of its DER encoding.
+    #[param(pattern = "^[0-9a-fA-F]{64}$")]
+    id: String,
+    /// The name of the policy.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    policy: Name,
+}
+
+/// Attach a policy to a certificate.
+///
+/// The device has only the combined permissions of the attached policies. They also apply to open connections.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/certificates/{id}/policies/{policy}",
+    permission = Scoped(Certificates, Write),
+    audit = ("attachment", "create"),
+    operation_id = "attachPolicy",
+    tag = "certificates",
+    params(AttachmentPath),
+    responses((status = 200, description = "The certificate", body = Shown), OnWrite)
+)]
+pub(crate) async fn attach(
+    State(context): State<Context>,
+    Extension(asker): Extension<Principal>,
+    scope: Scope,
+    Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
+) -> Result<Response, Problem> {
+    let known = known(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(&context.services, &asker.rights).attachment(&known, &policy)?;
+    let changed = policies::attach(&context.services, known.id, &policy, &asker.name);
+    Ok(told(changed.await?))
+}
+
+/// Detach a policy from a certificate.
+///
+/// If no policy remains, the device has the default permissions of devices.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/certificates/{id}/policies/{policy}",
+    permission = Scoped(Certificates, Write),
+    audit = ("attachment", "delete"),
+    operation_id = "detachPolicy",
+    tag = "certificates",
+    params(AttachmentPath),
+    responses((status = 200, description = "The certificate", body = Shown), OnWrite)
+)]
+pub(crate) async fn detach(
+    State(context): State<Context>,
+    Extension(asker): Extension<Principal>,
+    scope: Scope,
+    Segments(AttachmentPath { id, policy }): Segments<AttachmentPath>,
+) -> Result<Response, Problem> {
+    let known = known(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(&context.services, &asker.rights).check(Grant::Detach(&policy))?;
+    let changed = policies::detach(&context.services, known.id, &policy);
+    Ok(told(changed.await?))
+}
+
+fn told(changed: Changed) -> Response {
+    let change = policy_change(&changed);
+    let (_, now) = changed;
+    let about = now.device.clone().map(About);
+    let mut answer = (Extension(change), Json(Shown::from(now))).into_response();
+    if let Some(about) = about {
+        answer.extensions_mut().insert(about);
+    }
+    answer
+}

@@ -1,0 +1,208 @@
+//! Clients: MQTT sessions, connected or waiting.
+
+pub(crate) mod model;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use umbel_core::{
+    ids::ClientId,
+    json::{Json as Value, Members},
+};
+use umbel_mqtt::broker::Kick;
+use umbel_services::{
+    Services,
+    access::Scope,
+    clients::{Client, ClientPage},
+};
+
+use self::model::{Clients, Subscriptions};
+use super::{
+    Context,
+    input::{ClientPath, Paging, Parameters, Segments},
+    openapi::problems::{Always, OnOne},
+    routes::{Route, routes},
+};
+use crate::{audit::Change, problem::Problem};
+
+const CLIENT: &str = "connected client";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, get, subscriptions, kick]
+}
+
+/// List MQTT clients.
+///
+/// Sorted by ID. A page can have fewer than `limit` items and still have a `next` cursor.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/clients",
+    permission = Scoped(Clients, Read),
+    open_to_network,
+    operation_id = "listClients",
+    tag = "clients",
+    params(("prefix" = Option<String>, Query, min_length = 1, max_length = 128, description = "Only clients whose ID starts with this text"), Paging),
+    responses(
+        (status = 200, description = "A page of clients", body = Clients,
+            headers(("Link" = String, description = "The next page, `rel=\"next\"`"))),
+        Always
+    )
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let after = parameters.after(|key| ClientId::parse(key).ok())?;
+    let (services, limit) = (&context.services, parameters.limit()?);
+    let prefix = parameters.text("prefix")?.unwrap_or_default();
+    let mut page = match ClientId::parse(&prefix) {
+        // With a device scope, the end of the pages would reveal the IDs of other clients.
+        Ok(prefix) if scope.is_whole() => seek(services, &prefix, after, limit).await?,
+        Ok(_) | Err(_) => services.clients.list(after, limit).await,
+    };
+    page.clients.retain(|client| client.id.starts_with(&prefix));
+    let next = page.next.as_ref().map(ClientId::as_str);
+    let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
+    let items = scope.only(services, page.clients, |client| &client.id);
+    let items = items.await;
+    Ok(parameters.page(next, |next| Clients {
+        items,
+        next,
+        missing_shards,
+    }))
+}
+
+/// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
+async fn seek(
+    services: &Services,
+    prefix: &ClientId,
+    after: Option<ClientId>,
+    limit: usize,
+) -> Result<ClientPage, Problem> {
+    let is_first = after.is_none();
+    let mut page = services
+        .clients
+        .list(after.or_else(|| Some(prefix.clone())), limit)
+        .await;
+    // The page starts after the prefix, which can be a client ID itself.
+    if is_first
+        && services.clients.subscriptions(prefix).await.is_some()
+        && let Some(exact) = services.clients.get(prefix).await?
+    {
+        page.clients.insert(0, exact);
+        if page.clients.len() > limit {
+            page.clients.pop();
+            page.next = page
+                .clients
+                .last()
+                .and_then(|last| ClientId::parse(&last.id).ok());
+        }
+    }
+    page.next
+        .take_if(|next| !next.as_str().starts_with(prefix.as_str()));
+    Ok(page)
+}
+
+/// List the subscriptions of an MQTT client.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/clients/{id}/subscriptions",
+    permission = Device(Clients, Read),
+    operation_id = "listClientSubscriptions",
+    tag = "clients",
+    params(ClientPath),
+    responses((status = 200, description = "The subscriptions", body = Subscriptions), OnOne)
+)]
+pub(super) async fn subscriptions(
+    State(context): State<Context>,
+    Segments(path): Segments<ClientPath>,
+) -> Result<Json<Subscriptions>, Problem> {
+    let id = path.client(CLIENT)?;
+    let Some(found) = context.services.clients.subscriptions(&id).await else {
+        // Fails if the session's shard is unavailable: the session may exist.
+        context.services.clients.get(&id).await?;
+        return Err(Problem::not_found("MQTT session", id.as_str()));
+    };
+    Ok(Json(Subscriptions {
+        items: found.into_iter().map(Into::into).collect(),
+    }))
+}
+
+/// Get an MQTT client.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/clients/{id}",
+    permission = Device(Clients, Read),
+    open_to_network,
+    operation_id = "getClient",
+    tag = "clients",
+    params(ClientPath),
+    responses((status = 200, description = "The client", body = Client), OnOne)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<ClientPath>,
+) -> Result<Json<Client>, Problem> {
+    let id = path.client(CLIENT)?;
+    context
+        .services
+        .clients
+        .get(&id)
+        .await?
+        .map(Json)
+        .ok_or_else(|| unknown(&id))
+}
+
+/// Disconnect an MQTT client.
+///
+/// Umbel keeps the session unless you set `clean_session`, and publishes the will unless you set `prevent_will`. The client can
+/// reconnect.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/clients/{id}",
+    permission = Device(Clients, Delete),
+    audit = ("client", "disconnect"),
+    open_to_network,
+    operation_id = "kickClient",
+    tag = "clients",
+    params(
+        ClientPath,
+        ("clean_session" = Option<bool>, Query, description = "Also delete the session"),
+        ("prevent_will" = Option<bool>, Query, description = "Do not publish the will")
+    ),
+    responses((status = 204, description = "The client was disconnected"), OnOne)
+)]
+pub(super) async fn kick(
+    State(context): State<Context>,
+    Segments(path): Segments<ClientPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let id = path.client(CLIENT)?;
+    parameters.reject_repeats()?;
+    let how = Kick {
+        clean_session: parameters.flag("clean_session")?,
+        prevent_will: parameters.flag("prevent_will")?,
+    };
+    if context.services.clients.kick(&id, how).await {
+        let said = [
+            ("clean_session", how.clean_session),
+            ("prevent_will", how.prevent_will),
+        ];
+        let said = said.into_iter().filter(|(_, is_so)| *is_so);
+        let said: Members = said
+            .map(|(name, is_so)| (name.into(), Value::Bool(is_so)))
+            .collect();
+        Ok((StatusCode::NO_CONTENT, Extension(Change::created(&said))).into_response())
+    } else {
+        Err(unknown(&id))
+    }
+}
+
+fn unknown(id: &ClientId) -> Problem {
+    Problem::not_found(CLIENT, id.as_str())
+}

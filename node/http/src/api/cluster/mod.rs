@@ -1,0 +1,443 @@
+//! The cluster, for those who keep it running.
+//!
+//! What changes something is a POST with a JSON body: a page of the Internet cannot make a browser send that to us without
+//! asking first, and we do not answer such questions.
+
+pub(super) mod usage;
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use serde::Deserialize;
+use umbel_core::json::Json as Value;
+use umbel_services::{
+    cluster::{Cluster, Denied, Nodes, Shards, Token},
+    users::Secret,
+};
+use utoipa::ToSchema;
+
+use super::{
+    Context,
+    body::Shape,
+    input::Segments,
+    openapi::problems::{Always, OnChange},
+    routes::{Route, routes},
+};
+use crate::{
+    audit::{Change, Streamed},
+    problem::{Kind, Problem},
+};
+
+/// Longest life of a token: who can wait longer makes another.
+const TTL_SECONDS_MAX: u64 = 7 * 24 * 3600;
+const TTL_SECONDS_DEFAULT: u64 = 3600;
+/// From half a minute, in which a node restarts, to a month.
+const REPLACE_AFTER_SECONDS: RangeInclusive<u64> = 30..=30 * 24 * 3600;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        get,
+        nodes,
+        usage::get,
+        drain,
+        undrain,
+        remove,
+        shards,
+        transfer,
+        create_token,
+        rotate_gossip_key,
+        set_replace_after,
+        backup,
+        backup_with_keys
+    ]
+}
+
+/// The path of a node.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct NodePath {
+    /// The node ID.
+    #[param(minimum = 1, example = 2)]
+    node: u64,
+}
+
+/// The path of a shard.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct ShardPath {
+    /// The shard number.
+    shard: u16,
+}
+
+/// An empty object. It lets the request have the content type `application/json`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = EmptyRequest)]
+pub(super) struct Plain {}
+
+/// Options for removing a node.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Removal {
+    /// Remove a lost node immediately. Its shards then rely on their remaining replicas.
+    #[serde(default)]
+    force: bool,
+}
+
+/// The target of a shard transfer.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Transfer {
+    /// The node ID of the new owner.
+    to: u64,
+}
+
+/// A request for a join token.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TokenWanted {
+    /// The lifetime of the token.
+    #[serde(default = "default_ttl")]
+    #[schema(minimum = 1, maximum = 604_800)]
+    ttl_seconds: u64,
+}
+
+/// The delay before an unreachable node is replaced.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Replacement {
+    /// Seconds until the node's replicas move to other nodes. Null disables automatic replacement.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(required, minimum = 30, maximum = 2_592_000)]
+    seconds: Option<u64>,
+}
+
+/// Done, and what was done.
+type Changed = (StatusCode, Extension<Change>);
+
+const fn changed(change: Change) -> Changed {
+    (StatusCode::NO_CONTENT, Extension(change))
+}
+
+const fn default_ttl() -> u64 {
+    TTL_SECONDS_DEFAULT
+}
+
+/// Get a summary of the cluster.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/cluster",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
+    operation_id = "getCluster",
+    tag = "cluster",
+    responses((status = 200, description = "The cluster", body = Cluster), Always)
+)]
+pub(super) async fn get(State(context): State<Context>) -> Json<Cluster> {
+    Json(context.services.cluster.cluster().await)
+}
+
+/// List nodes.
+///
+/// Unhealthy nodes come first.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/cluster/nodes",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
+    operation_id = "listNodes",
+    tag = "cluster",
+    responses((status = 200, description = "The nodes", body = Nodes), Always)
+)]
+pub(super) async fn nodes(State(context): State<Context>) -> Json<Nodes> {
+    let mut items = context.services.cluster.nodes().await;
+    items.sort_by_key(|node| (node.state, node.id));
+    Json(Nodes { items })
+}
+
+/// List shards.
+///
+/// Unhealthy shards come first.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/cluster/shards",
+    permission = Scoped(Cluster, Read),
+    open_to_network,
+    diagnostic,
+    operation_id = "listShards",
+    tag = "cluster",
+    responses((status = 200, description = "The shards", body = Shards), Always)
+)]
+pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
+    let mut items = context.services.cluster.shards().await;
+    items.sort_by_key(|shard| (shard.state, shard.id));
+    Json(Shards { items })
+}
+
+/// Drain a node.
+///
+/// Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
+/// node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/nodes/{node}/drain",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "drain"),
+    open_to_network,
+    operation_id = "drainNode",
+    tag = "cluster",
+    params(NodePath),
+    request_body = Plain,
+    responses((status = 204, description = "The drain has started"), OnChange)
+)]
+pub(super) async fn drain(
+    State(context): State<Context>,
+    Segments(NodePath { node }): Segments<NodePath>,
+    Shape(Plain {}): Shape<Plain>,
+) -> Result<StatusCode, Problem> {
+    set_draining(&context, node, true).await
+}
+
+/// Return a drained node to service.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/nodes/{node}/undrain",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "undrain"),
+    open_to_network,
+    operation_id = "undrainNode",
+    tag = "cluster",
+    params(NodePath),
+    request_body = Plain,
+    responses((status = 204, description = "The node accepts shards and clients again"), OnChange)
+)]
+pub(super) async fn undrain(
+    State(context): State<Context>,
+    Segments(NodePath { node }): Segments<NodePath>,
+    Shape(Plain {}): Shape<Plain>,
+) -> Result<StatusCode, Problem> {
+    set_draining(&context, node, false).await
+}
+
+async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<StatusCode, Problem> {
+    let operator = &context.services.cluster;
+    operator.set_draining(node, draining).await?;
+    tracing::info!(
+        peer = node,
+        draining,
+        "an operator started or canceled a node drain"
+    );
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Remove a drained node permanently.
+///
+/// The node stays in the list until its replicas have moved to other nodes.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/nodes/{node}/remove",
+    permission = Scoped(Cluster, Write),
+    audit = ("node", "remove"),
+    open_to_network,
+    operation_id = "removeNode",
+    tag = "cluster",
+    params(NodePath),
+    request_body = Removal,
+    responses((status = 204, description = "The node was removed, or will be after its replicas have moved"), OnChange)
+)]
+pub(super) async fn remove(
+    State(context): State<Context>,
+    Segments(NodePath { node }): Segments<NodePath>,
+    Shape(Removal { force }): Shape<Removal>,
+) -> Result<Changed, Problem> {
+    context.services.cluster.remove(node, force).await?;
+    tracing::info!(peer = node, force, "an operator removed a node");
+    Ok(changed(Change::of("force", Value::Bool(force))))
+}
+
+/// Transfer the ownership of a shard to another replica.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/shards/{shard}/transfer",
+    permission = Scoped(Cluster, Write),
+    audit = ("shard", "transfer"),
+    open_to_network,
+    operation_id = "transferShard",
+    tag = "cluster",
+    params(ShardPath),
+    request_body = Transfer,
+    responses((status = 204, description = "The shard has a new owner"), OnChange)
+)]
+pub(super) async fn transfer(
+    State(context): State<Context>,
+    Segments(ShardPath { shard }): Segments<ShardPath>,
+    Shape(Transfer { to }): Shape<Transfer>,
+) -> Result<Changed, Problem> {
+    context.services.cluster.transfer(shard, to).await?;
+    Ok(changed(Change::of("to", Value::from(to))))
+}
+
+/// Create a join token.
+///
+/// One new node can join with the token. Only this response contains it.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/tokens",
+    permission = Secrets,
+    audit = ("join-token", "create"),
+    operation_id = "createJoinToken",
+    tag = "cluster",
+    request_body = TokenWanted,
+    responses((status = 201, description = "The token", body = Token), OnChange)
+)]
+pub(super) async fn create_token(
+    State(context): State<Context>,
+    Shape(TokenWanted { ttl_seconds }): Shape<TokenWanted>,
+) -> Result<(StatusCode, Extension<Change>, Json<Token>), Problem> {
+    if !(1..=TTL_SECONDS_MAX).contains(&ttl_seconds) {
+        let detail = format!("must be from 1 to {TTL_SECONDS_MAX}");
+        return Err(Problem::invalid("#/ttl_seconds", "out-of-range", detail));
+    }
+    let ttl = Duration::from_secs(ttl_seconds);
+    let token = context.services.cluster.create_token(ttl).await?;
+    tracing::info!(ttl_seconds, "an operator created a join token");
+    // How long it is good, and never what it is.
+    let change = Change::of("ttl_seconds", Value::from(ttl_seconds));
+    Ok((StatusCode::CREATED, Extension(change), Json(token)))
+}
+
+/// Rotate the gossip encryption key.
+///
+/// All nodes receive the new key immediately, encrypt with it after 10 seconds, and reject the old key after 10 more. The
+/// rotation runs in the background. `gossip_key.rotating` in the cluster summary shows whether it is still running.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/gossip-key/rotate",
+    permission = Scoped(Cluster, Write),
+    audit = ("gossip-key", "rotate"),
+    operation_id = "rotateGossipKey",
+    tag = "cluster",
+    request_body = Plain,
+    responses((status = 204, description = "The nodes have a new key"), OnChange)
+)]
+pub(super) async fn rotate_gossip_key(
+    State(context): State<Context>,
+    Shape(Plain {}): Shape<Plain>,
+) -> Result<StatusCode, Problem> {
+    context.services.cluster.rotate_gossip_key().await?;
+    tracing::info!("an operator rotated the gossip key");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Set the delay before an unreachable node is replaced.
+///
+/// After this delay, the node's replicas move to other nodes.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/replace-after",
+    permission = Scoped(Cluster, Write),
+    audit = ("replace-after", "change"),
+    operation_id = "setReplaceAfter",
+    tag = "cluster",
+    request_body = Replacement,
+    responses((status = 204, description = "The delay was set"), OnChange)
+)]
+pub(super) async fn set_replace_after(
+    State(context): State<Context>,
+    Shape(Replacement { seconds }): Shape<Replacement>,
+) -> Result<Changed, Problem> {
+    if seconds.is_some_and(|seconds| !REPLACE_AFTER_SECONDS.contains(&seconds)) {
+        let (least, most) = (REPLACE_AFTER_SECONDS.start(), REPLACE_AFTER_SECONDS.end());
+        let detail = format!("must be from {least} to {most}, or null");
+        return Err(Problem::invalid("#/seconds", "out-of-range", detail));
+    }
+    let after = seconds.map(Duration::from_secs);
+    context.services.cluster.set_replace_after(after).await?;
+    tracing::info!(
+        seconds,
+        "an operator set the delay after which an unreachable node is replaced"
+    );
+    let seconds = seconds.map_or(Value::Null, Value::from);
+    Ok(changed(Change::of("seconds", seconds)))
+}
+
+/// Download a backup of the cluster.
+///
+/// `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/cluster/backup",
+    // Audited although it is a read: a backup contains all data.
+    permission = Secrets,
+    audit = ("cluster", "backup"),
+    operation_id = "backup",
+    tag = "cluster",
+    responses(
+        (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
+        Always
+    )
+)]
+pub(super) async fn backup(State(context): State<Context>) -> Result<Response, Problem> {
+    saved(&context, None).await
+}
+
+/// The passphrase that protects the secrets in a backup.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Passphrase {
+    /// The passphrase. You need it to restore the backup.
+    #[schema(min_length = 12)]
+    passphrase: String,
+}
+
+/// Download a backup that can restore CA keys.
+///
+/// The backup also contains the key that decrypts the CA keys, protected by a passphrase.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/cluster/backup",
+    permission = Secrets,
+    audit = ("cluster", "backup"),
+    operation_id = "backupWithKeys",
+    tag = "cluster",
+    request_body = Passphrase,
+    responses(
+        (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
+        OnChange
+    )
+)]
+pub(super) async fn backup_with_keys(
+    State(context): State<Context>,
+    Shape(Passphrase { passphrase }): Shape<Passphrase>,
+) -> Result<Response, Problem> {
+    saved(&context, Some(Secret::new(passphrase))).await
+}
+
+async fn saved(context: &Context, passphrase: Option<Secret>) -> Result<Response, Problem> {
+    let parts = context.services.cluster.backup(passphrase).await?;
+    let kind = HeaderValue::from_static("application/octet-stream");
+    let (streamed, parts) = Streamed::watch(parts);
+    let body = Body::from_stream(parts);
+    Ok((Extension(streamed), [(header::CONTENT_TYPE, kind)], body).into_response())
+}
+
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        let kind = match &denied {
+            Denied::NotFound(_) => Kind::NotFound,
+            Denied::Conflict(_) => Kind::Conflict,
+            Denied::NoQuorum(_) => Kind::NoQuorum,
+            // The cause is for the log, which has it already.
+            Denied::Internal(_) => return Self::new(Kind::Internal),
+        };
+        Self::new(kind).with_detail(denied.to_string())
+    }
+}

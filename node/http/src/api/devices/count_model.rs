@@ -1,0 +1,80 @@
+//! Numbers of devices.
+
+use serde::Serialize;
+use umbel_actors::Counted;
+use umbel_core::ids::ShardId;
+use utoipa::ToSchema;
+
+/// A device count.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct DeviceCount {
+    /// Number of devices.
+    pub count: u64,
+    /// Shards that could not be read. Their devices are not counted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub missing_shards: Vec<u16>,
+}
+
+/// Device counts by the value of a field.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct DeviceCounts {
+    /// The field.
+    #[schema(example = "site")]
+    pub by: String,
+    /// The values, most frequent first.
+    pub items: Vec<ValueCount>,
+    /// Number of devices whose value is not listed because of the limit.
+    pub others: u64,
+    /// Number of devices without a value.
+    pub without: u64,
+    /// Total number of matching devices.
+    pub count: u64,
+    /// Shards that could not be read. Their devices are not counted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub missing_shards: Vec<u16>,
+}
+
+/// The device count for one value.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ValueCount {
+    /// The value.
+    #[schema(example = "hq")]
+    pub value: String,
+    /// Number of devices with this value.
+    pub count: u64,
+}
+
+impl From<Counted> for DeviceCount {
+    fn from(counted: Counted) -> Self {
+        Self {
+            count: counted.tally.count,
+            missing_shards: numbers(&counted.missing),
+        }
+    }
+}
+
+impl DeviceCounts {
+    /// At most so many values of a field.
+    pub(crate) fn new(by: &str, mut counted: Counted, limit: usize) -> Self {
+        let tally = &mut counted.tally;
+        tally.shorten(limit);
+        let items = tally.ranked().into_iter().map(|(value, count)| ValueCount {
+            value: value.to_owned(),
+            count,
+        });
+        Self {
+            by: by.to_owned(),
+            items: items.collect(),
+            others: tally.others,
+            without: tally.without,
+            count: tally.count,
+            missing_shards: numbers(&counted.missing),
+        }
+    }
+}
+
+fn numbers(shards: &[ShardId]) -> Vec<u16> {
+    shards.iter().map(|shard| shard.0).collect()
+}

@@ -1,0 +1,448 @@
+//! Devices: the registry and who is there.
+
+mod admission;
+pub(super) mod count_model;
+pub(super) mod counts;
+pub(super) mod filter;
+pub(super) mod heartbeat;
+pub(super) mod inventory;
+pub(super) mod list;
+pub(super) mod map;
+pub(crate) mod model;
+pub(super) mod quarantine;
+
+use std::sync::Arc;
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use umbel_actors::{DeviceView, EditError};
+use umbel_core::{
+    access::{Area, Verb},
+    device::{Attributes, ENROLMENT},
+    ids::DeviceId,
+    json::{Json as Value, Members},
+};
+use umbel_services::{
+    access::{Grantor, Principal},
+    devices::{is_race, listed, outrun},
+};
+
+use self::{
+    admission::patch_admitted,
+    model::{Device, LastHeartbeat, Registration},
+};
+use super::{
+    Context, body,
+    input::{DevicePath, Only, Parameters, Segments, Unless},
+    openapi::problems::{OnDevice, OnWrite},
+    routes::{Route, routes},
+    shadows,
+    streams::model::latest_values,
+};
+use crate::{
+    audit::Change,
+    etag::{self, Preconditions},
+    problem::{Kind, Problem},
+};
+
+/// How often a write begins anew after somebody else was faster.
+const ATTEMPTS: usize = 3;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        list::list,
+        counts::count,
+        counts::counts,
+        get,
+        put,
+        patch,
+        delete,
+        map::get,
+        heartbeat::send,
+        quarantine::list,
+        quarantine::release
+    ]
+}
+
+/// Options for deleting a device.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Leftovers {
+    /// Whether to delete the device's shadows too.
+    #[param(required = false, default = false)]
+    shadows: bool,
+    /// Whether to also delete the retained messages that count against the device's quota.
+    #[param(required = false, default = false)]
+    retained: bool,
+}
+
+/// Get a device and its presence.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Read),
+    open_to_network,
+    operation_id = "getDevice",
+    tag = "devices",
+    params(DevicePath, Unless),
+    responses(
+        (status = 200, description = "The device", body = Device,
+            headers(("ETag" = String, description = "The revision of the attributes"))),
+        (status = 304, description = "The attributes have not changed. The ETag does not cover presence"),
+        OnDevice
+    )
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let device = context
+        .services
+        .devices
+        .get(&id)
+        .await?
+        .ok_or_else(|| unknown(&id))?;
+    if conditions
+        .if_none_match
+        .is_some_and(|condition| condition.holds(Some(device.record.revision)))
+    {
+        let tag = (header::ETAG, etag::of(device.record.revision));
+        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+    }
+    // The record is worth an answer also if nobody can say this.
+    let (words, latest) = tokio::join!(
+        context.services.fleet.last_words(&id),
+        context.services.fleet.latest(&id)
+    );
+    let shown = Device {
+        heartbeat: words.unwrap_or_default().and_then(LastHeartbeat::new),
+        metrics: latest_values(latest.unwrap_or_default()),
+        ..with_block(&context, &device)
+    };
+    let tag = (header::ETAG, etag::of(device.record.revision));
+    Ok(([tag], Json(shown)).into_response())
+}
+
+/// Create a device or replace its attributes.
+///
+/// You can create a device before it first connects.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/devices/{id}",
+    permission = DeviceOrNew(Devices, Write),
+    audit = ("device", "change"),
+    open_to_network,
+    operation_id = "putDevice",
+    tag = "devices",
+    params(
+        DevicePath,
+        Only,
+        Unless
+    ),
+    request_body = Registration,
+    responses(
+        (status = 200, description = "The attributes were replaced", body = Device,
+            headers(("ETag" = String, description = "The revision of the attributes"))),
+        (status = 201, description = "The device was created", body = Device,
+            headers(("ETag" = String, description = "The revision of the attributes"))),
+        OnWrite
+    )
+)]
+pub(super) async fn put(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let wanted: Registration = body::shape(&headers, &body)?;
+    described(&body::members(&wanted))?;
+    for _ in 0..ATTEMPTS {
+        let current = context.services.devices.get(&id).await?;
+        conditions.check(current.as_ref().map(|device| device.record.revision))?;
+        let next = Attributes::default().patched(&body::bytes(&wanted));
+        authorize(&context, &caller, (&id, current.as_ref()), next.ok()).await?;
+        let after = body::members(&wanted);
+        let before = current.as_ref().map(said).unwrap_or_default();
+        patch_admitted(&context.services, &before, &after)?;
+        // One that is not on the list yet will be, whatever was said of it.
+        let known = current.as_ref().filter(|device| device.record.listed);
+        let change = Change::replaced(known.map(said).as_ref(), &after);
+        let (status, written) = match current {
+            None => (
+                StatusCode::CREATED,
+                context.services.devices.create(&id, body.clone()).await,
+            ),
+            Some(device) => {
+                let patch = replacement(&device, &wanted);
+                let revision = Some(device.record.revision);
+                let written = context.services.devices.patch(&id, patch, revision).await;
+                (
+                    StatusCode::OK,
+                    listed(&context.services, &id, written).await,
+                )
+            },
+        };
+        match written {
+            Ok(device) => return Ok((Extension(change), answer(status, &device)).into_response()),
+            Err(error) if is_race(&error) => {},
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(outrun().into())
+}
+
+/// Update the attributes of a device.
+///
+/// The body is a JSON merge patch (RFC 7396): `null` removes a field, and an array replaces the whole array.
+#[umbel_macros::route(
+    patch,
+    path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Write),
+    audit = ("device", "change"),
+    open_to_network,
+    operation_id = "patchDevice",
+    tag = "devices",
+    params(
+        DevicePath,
+        Only
+    ),
+    request_body(
+        content = Registration,
+        content_type = "application/merge-patch+json"
+    ),
+    responses(
+        (status = 200, description = "The attributes were updated", body = Device,
+            headers(("ETag" = String, description = "The revision of the attributes"))),
+        OnWrite
+    )
+)]
+pub(super) async fn patch(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let patch = body::object(&headers, &body, body::MERGE_PATCH)?;
+    described(&patch)?;
+    for _ in 0..ATTEMPTS {
+        let (mut revision, before) = checked(&context, &id, &conditions).await?;
+        patch_admitted(&context.services, &before, &patch)?;
+        if !caller.rights.manages_all_devices()
+            && let Some(device) = context.services.devices.get(&id).await?
+        {
+            let now = &device.record;
+            let next = now.attributes.patched(&body);
+            authorize(&context, &caller, (&id, Some(&device)), next.ok()).await?;
+            // What was judged is what is changed.
+            revision = revision.or(Some(now.revision));
+        }
+        match context
+            .services
+            .devices
+            .patch(&id, body.clone(), revision)
+            .await
+        {
+            Ok(device) => {
+                let change = Change::patched(Some(&before), &patch);
+                return Ok((Extension(change), answer(StatusCode::OK, &device)).into_response());
+            },
+            Err(EditError::NotFound) => return Err(unknown(&id)),
+            Err(error) if is_race(&error) => {},
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(outrun().into())
+}
+
+/// Delete a device.
+///
+/// Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
+/// registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
+/// deleted earlier. `retained=true` does the same for its retained messages.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/devices/{id}",
+    permission = Device(Devices, Delete),
+    audit = ("device", "delete"),
+    open_to_network,
+    operation_id = "deleteDevice",
+    tag = "devices",
+    params(
+        DevicePath,
+        Only,
+        Leftovers
+    ),
+    responses((status = 204, description = "The device was deleted"), OnWrite)
+)]
+pub(super) async fn delete(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let query: Leftovers = parameters.parse()?;
+    let (with_shadows, with_retained) = (query.shadows, query.retained);
+    let grantor = Grantor::new(&context.services, &caller.rights);
+    if with_shadows && !grantor.reaches(&id, Area::Shadows, Verb::Delete).await? {
+        let detail = "`shadows=true` needs permission to delete this device's shadows";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    if with_retained && !grantor.reaches(&id, Area::Clients, Verb::Write).await? {
+        let detail =
+            "`retained=true` needs permission to publish for this device (write `clients`)";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let conditions = Preconditions::read(&headers)?;
+    for _ in 0..ATTEMPTS {
+        let (revision, before) = match checked(&context, &id, &conditions).await {
+            // Only shadows or retained messages may be left of it.
+            Err(problem) if problem.kind == Kind::NotFound && (with_shadows || with_retained) => {
+                Default::default()
+            },
+            checked => checked?,
+        };
+        match context.services.devices.delete(&id, revision).await {
+            Ok(()) => {
+                let gone = delete_leftovers(&context, &id, (with_shadows, with_retained)).await;
+                let answer = gone.map(|_count| StatusCode::NO_CONTENT).into_response();
+                return Ok((Extension(Change::deleted(&before)), answer).into_response());
+            },
+            Err(EditError::NotFound) if with_shadows || with_retained => {
+                let count = delete_leftovers(&context, &id, (with_shadows, with_retained)).await?;
+                return if count > 0 || with_retained {
+                    Ok(StatusCode::NO_CONTENT.into_response())
+                } else {
+                    Err(unknown(&id))
+                };
+            },
+            Err(EditError::NotFound) => return Err(unknown(&id)),
+            Err(error) if is_race(&error) => {},
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(outrun().into())
+}
+
+/// Deletes the shadows and the retained messages of a device, as far as requested. Returns the number of shadows.
+async fn delete_leftovers(
+    context: &Context,
+    id: &DeviceId,
+    (with_shadows, with_retained): (bool, bool),
+) -> Result<usize, Problem> {
+    if with_retained {
+        let cleared = context
+            .services
+            .broker
+            .retained_clear(&id.clone().into())
+            .await;
+        cleared.map_err(|_unavailable| {
+            let detail = "the device is deleted, but some of its retained messages may remain: repeat the request when every shard has a leader and every node runs release 0.3 or later";
+            Problem::new(Kind::OutcomeUnknown).with_detail(detail)
+        })?;
+    }
+    if with_shadows {
+        return shadows::delete_all(context, id).await;
+    }
+    Ok(0)
+}
+
+/// Checks that the caller may give a device these attributes. They are `None` if invalid, which the registry reports.
+async fn authorize(
+    context: &Context,
+    caller: &Principal,
+    (id, current): (&DeviceId, Option<&DeviceView>),
+    next: Option<Attributes>,
+) -> Result<(), Problem> {
+    let Some(next) = next else { return Ok(()) };
+    let grantor = Grantor::new(&context.services, &caller.rights);
+    Ok(grantor.record(id, current, &next).await?)
+}
+
+/// Names the member that the registry would refuse; it judges a patch as a whole.
+pub(super) fn described(patch: &Members) -> Result<(), Problem> {
+    let judge = |pointer: String, patch: Members| {
+        let patch = Bytes::from(body::text(patch));
+        let judged = Attributes::default().patched(&patch);
+        judged.map_err(|error| Problem::invalid(pointer, "invalid", error.to_string()))
+    };
+    let only =
+        |name: &Arc<str>, value: &Value| Members::from_iter([(Arc::clone(name), value.clone())]);
+    for (name, value) in patch.iter() {
+        let pointer = format!("#/{}", body::escaped(name));
+        if let Value::Object(entries) = value {
+            for (entry, value) in entries.iter() {
+                let pointer = format!("{pointer}/{}", body::escaped(entry));
+                let one = Value::Object(only(entry, value));
+                judge(pointer, only(name, &one))?;
+            }
+        }
+        judge(pointer, only(name, value))?;
+    }
+    Ok(())
+}
+
+/// What is said of a device now, and the revision that a conditional write must still find.
+async fn checked(
+    context: &Context,
+    id: &DeviceId,
+    conditions: &Preconditions,
+) -> Result<(Option<u64>, Members), Problem> {
+    let device = context.services.devices.get(id).await?;
+    let revision = device.as_ref().map(|device| device.record.revision);
+    conditions.check(revision)?;
+    // A condition can hold of nothing (`If-None-Match`), and a change of nothing is 404.
+    let device = device.ok_or_else(|| unknown(id))?;
+    let revision = revision.filter(|_| !conditions.is_empty());
+    Ok((revision, said(&device)))
+}
+
+/// What people say of a device.
+fn said(device: &DeviceView) -> Members {
+    body::members(&Registration::from(&device.record.attributes))
+}
+
+/// The patch that makes of a device what is wanted. That it has its certificate is no word of people's, though it stands among
+/// them: only who names it changes it.
+fn replacement(device: &DeviceView, wanted: &Registration) -> Bytes {
+    let mut wanted = wanted.clone();
+    if let Some(enrolled) = device.record.attributes.free.get(ENROLMENT) {
+        let attributes = wanted.attributes.entry(ENROLMENT.to_owned());
+        attributes.or_insert_with(|| enrolled.clone());
+    }
+    let patch = Members::replacing(&said(device), &body::members(&wanted));
+    body::text(patch).into()
+}
+
+fn with_block(context: &Context, device: &DeviceView) -> Device {
+    let certificates = &context.services.certificates;
+    let until = device
+        .id
+        .as_device()
+        .and_then(|id| certificates.blocked_until(&id));
+    Device {
+        blocked_until: until.map(Into::into),
+        ..Device::from(device)
+    }
+}
+
+fn answer(status: StatusCode, device: &DeviceView) -> Response {
+    let tag = etag::of(device.record.revision);
+    (status, [(header::ETAG, tag)], Json(Device::from(device))).into_response()
+}
+
+fn unknown(id: &DeviceId) -> Problem {
+    Problem::not_found("device", id.as_str())
+}

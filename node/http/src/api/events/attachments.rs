@@ -1,0 +1,146 @@
+//! Pictures and recordings of events, as plain bytes.
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    event::{EventId, Part},
+    ids::DeviceId,
+};
+use umbel_services::events::is_new;
+use utoipa::ToSchema;
+
+use super::{events, large_body::check_length, model::url, stored};
+use crate::{
+    api::{
+        Context,
+        events::download,
+        input::Segments,
+        openapi::problems::{OnDevice, OnWrite},
+    },
+    audit::Change,
+    problem::Problem,
+};
+
+/// The path of an attachment.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct AttachmentPath {
+    /// The device ID.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "camera-1")]
+    pub(crate) id: DeviceId,
+    /// The event ID that the device assigned.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    pub(crate) event: EventId,
+    /// The attachment name.
+    #[param(min_length = 1, max_length = 128, example = "image")]
+    pub(crate) name: String,
+}
+
+/// The bytes of a file.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "describes a body")]
+struct FileContent(Vec<u8>);
+
+/// Confirms that the event has an attachment with this name.
+#[derive(Serialize, ToSchema)]
+struct Attached {
+    /// The URL path of the attachment.
+    url: String,
+}
+
+/// Download an attachment.
+///
+/// Any node can serve it. Supports `Range` requests. Content that a browser could execute is served as
+/// `application/octet-stream`.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    permission = Device(Events, Read),
+    operation_id = "getAttachment",
+    tag = "events",
+    params(AttachmentPath),
+    responses(
+        (status = 200, description = "The file", body = FileContent, content_type = "*/*"),
+        (status = 206, description = "The requested range", body = FileContent, content_type = "*/*"),
+        (status = 416, description = "The range is not satisfiable"),
+        OnDevice
+    )
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<AttachmentPath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let events = events(&context)?;
+    let event = stored(&events, &path.id, &path.event).await?;
+    let attachment = event.known.attachments.get(&path.name);
+    let attachment = attachment.ok_or_else(|| Problem::not_found("attachment", &path.name))?;
+    download::respond(&events, attachment, &headers).await
+}
+
+/// Upload an attachment.
+///
+/// The attachment can arrive before its event. An existing attachment with the same name is not replaced.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
+    permission = DeviceOrSelf(Events, Write),
+    audit = ("attachment", "change"),
+    streamed_body,
+    operation_id = "putAttachment",
+    tag = "events",
+    params(AttachmentPath),
+    request_body(content = FileContent, content_type = "application/octet-stream"),
+    responses((status = 200, description = "The attachment is stored", body = Attached), OnWrite)
+)]
+pub(super) async fn put(
+    State(context): State<Context>,
+    Segments(path): Segments<AttachmentPath>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let device = context.services.devices.get(&path.id).await?;
+    device.ok_or_else(|| Problem::not_found("device", path.id.as_str()))?;
+    let url = attach(&context, path, (&headers, body), u64::MAX).await?;
+    Ok((Extension(Change::Nothing), Json(Attached { url })).into_response())
+}
+
+/// What a request says that its body is, without parameters.
+pub(crate) fn content_type(headers: &HeaderMap) -> String {
+    let said = headers.get(header::CONTENT_TYPE);
+    let said = said.and_then(|value| value.to_str().ok()?.split(';').next());
+    let said = said.map(str::trim).filter(|said| !said.is_empty());
+    said.unwrap_or("application/octet-stream")
+        .to_ascii_lowercase()
+}
+
+/// Streams a body of at most so many bytes into an attachment; where it is served then.
+pub(crate) async fn attach(
+    context: &Context,
+    AttachmentPath { id, event, name }: AttachmentPath,
+    (headers, body): (&HeaderMap, Body),
+    bytes_max: u64,
+) -> Result<String, Problem> {
+    let events = events(context)?;
+    check_length(headers, bytes_max.min(events.media().file_bytes_max()))?;
+    let mut upload = events.media().upload(&id, bytes_max).await?;
+    upload.begin(&name, &content_type(headers));
+    let upload = upload.receive(body.into_data_stream()).await?;
+    if upload.bytes() == 0 {
+        return Err(Problem::invalid("#", "empty", "the file is empty"));
+    }
+    let url = url(id.as_str(), event.as_str(), &name);
+    let part = (Part::new(event), Some(upload.finish().await?));
+    let outcomes = events.write(&id, vec![part]).await?;
+    for outcome in outcomes.ok_or_else(|| Problem::not_found("device", id.as_str()))? {
+        is_new(outcome)?.map_err(|why| Problem::invalid("path:name", "invalid", why))?;
+    }
+    Ok(url)
+}

@@ -1,0 +1,212 @@
+//! Deleting one event, or all that is known of a person.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    event::{Filter, PersonId},
+};
+use umbel_services::{
+    access::Scope,
+    sites::{PendingDeletion, PersonDeletion},
+};
+use utoipa::ToSchema;
+
+use super::{EventPath, events, stored};
+use crate::{
+    api::{
+        Context, body,
+        input::{Parameters, Segments},
+        openapi::problems::{Always, OnDevice},
+    },
+    audit::Change,
+    auth::Asker,
+    problem::Problem,
+};
+
+/// The path of a person.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct PersonPath {
+    /// The person ID used in events and enrollments.
+    #[param(value_type = String, min_length = 1, max_length = 128, example = "EMP-20417")]
+    person: PersonId,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Trial {
+    /// Count without deleting anything.
+    #[param(required = false, default = false)]
+    dry_run: bool,
+}
+
+/// The result of a deletion.
+#[derive(Serialize, ToSchema)]
+struct EventsDeleted {
+    /// Number of deleted events.
+    events: u64,
+    /// Number of deleted pictures and recordings. Umbel no longer serves them.
+    attachments: u64,
+    /// Number of deleted enrollment entries.
+    enrollments: u64,
+    /// Nodes that could not delete their files yet. They delete them as soon as they can.
+    pending_nodes: Vec<u64>,
+    /// Edge sites that have not confirmed the deletion yet. Repeat the request with `dry_run` to check again. Absent if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pending_sites: Vec<String>,
+    /// At an edge site: `true` until the cloud confirms that it deleted its copies of the events. Absent otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pending_cloud: bool,
+}
+
+/// `enrollments` has the number of entries that the caller removed, and the sites whose lists it may change.
+async fn delete(
+    context: &Context,
+    filter: Filter,
+    is_dry_run: bool,
+    (enrollments, reach): (u64, Reach),
+) -> Result<Response, Problem> {
+    let events = events(context)?;
+    let deleted = events.store.delete(filter.clone(), is_dry_run).await?;
+    let linked = if filter.person.is_some() {
+        let deletion = PersonDeletion {
+            events: filter,
+            enrollments: reach,
+        };
+        context
+            .services
+            .sites
+            .delete_person(&deletion, is_dry_run)
+            .await?
+    } else {
+        PendingDeletion::default()
+    };
+    let pending = if is_dry_run {
+        Vec::new()
+    } else {
+        events.collect().await
+    };
+    let answer = EventsDeleted {
+        events: deleted.events,
+        attachments: deleted.files,
+        enrollments,
+        pending_nodes: pending.into_iter().map(|node| node.0).collect(),
+        pending_sites: linked.sites,
+        pending_cloud: linked.cloud,
+    };
+    let audited = Extension(Change::deleted(&body::members(&answer)));
+    Ok((audited, Json(answer)).into_response())
+}
+
+/// Delete an event and its attachments.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/devices/{id}/events/{event}",
+    permission = Device(Events, Delete),
+    audit = ("event", "delete"),
+    operation_id = "deleteDeviceEvent",
+    tag = "events",
+    params(EventPath),
+    responses((status = 200, description = "The event was deleted", body = EventsDeleted), OnDevice)
+)]
+pub(super) async fn event(
+    State(context): State<Context>,
+    Segments(EventPath { id, event }): Segments<EventPath>,
+) -> Result<Response, Problem> {
+    stored(&events(&context)?, &id, &event).await?;
+    let filter = Filter {
+        device: Some(id),
+        id: Some(event),
+        ..Filter::default()
+    };
+    delete(&context, filter, false, (0, Reach::Nothing)).await
+}
+
+fn about(person: PersonId, scope: &Scope) -> Filter {
+    Filter {
+        person: Some(person),
+        devices: scope.narrow(umbel_actors::Filter::default()).query,
+        ..Filter::default()
+    }
+}
+
+/// Delete the events of a person.
+///
+/// Deletes the events and their attachments on all devices in the caller's device scope.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/persons/{person}/events",
+    permission = Scoped(Events, Delete),
+    audit = ("person", "purge"),
+    operation_id = "deleteEventsOfPerson",
+    tag = "events",
+    params(PersonPath, Trial),
+    responses((status = 200, description = "The events were deleted", body = EventsDeleted), Always)
+)]
+pub(super) async fn events_of_person(
+    State(context): State<Context>,
+    scope: Scope,
+    Segments(PersonPath { person }): Segments<PersonPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    delete(
+        &context,
+        about(person, &scope),
+        parameters.parse::<Trial>()?.dry_run,
+        (0, Reach::Nothing),
+    )
+    .await
+}
+
+/// Delete the events and enrollments of a person.
+///
+/// Deletes the events with their attachments, and removes the person from every enrollment list. Devices remove the face at their
+/// next sync. Also requires permission to delete `enrollments`.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/persons/{person}",
+    permission = Scoped(Events, Delete),
+    audit = ("person", "delete"),
+    operation_id = "deletePerson",
+    tag = "events",
+    params(PersonPath, Trial),
+    responses((status = 200, description = "The events and enrollments were deleted", body = EventsDeleted), Always)
+)]
+pub(super) async fn person(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    scope: Scope,
+    Segments(PersonPath { person }): Segments<PersonPath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let is_dry_run = parameters.parse::<Trial>()?.dry_run;
+    let reach = asker.reach(Area::Enrollments, Verb::Delete)?;
+    let lists = context.services.fleet.lists();
+    let lists = lists.ok_or(umbel_actors::Refused::Unavailable)?;
+    let mut holding = lists.holding(person.as_str()).await?;
+    holding.retain(|list| reach.has_site(Verb::Write, &list.site));
+    for list in holding.iter().filter(|_| !is_dry_run) {
+        // A removal meets no bound.
+        drop(
+            lists
+                .change(list, [(person.to_string(), None)].into())
+                .await?,
+        );
+    }
+    delete(
+        &context,
+        about(person, &scope),
+        is_dry_run,
+        (holding.len() as u64, reach),
+    )
+    .await
+}

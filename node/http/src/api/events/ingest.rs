@@ -1,0 +1,65 @@
+//! Limits and field parsers for incoming events.
+
+use base64::{
+    Engine as _, alphabet,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+use bytes::Bytes;
+use serde_json::Value;
+use umbel_core::{event::Confidence, time::Timestamp};
+
+use crate::api::history::time_range;
+
+/// Most events of one request.
+pub(crate) const EVENTS_MAX: usize = 1_000;
+/// Most bytes of one request: ten pictures of 256 KiB do not quite fit in base64, and ten usual ones do four times.
+pub(crate) const BATCH_BYTES_MAX: usize = 3 << 20;
+
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// Bytes in base64, also in lines or as a `data:` URL.
+pub(crate) fn decoded(member: &str, text: &str) -> Result<Bytes, String> {
+    let url = text
+        .strip_prefix("data:")
+        .and_then(|url| url.split_once(','));
+    let mut digits = url.map_or(text, |(_, digits)| digits).as_bytes().to_vec();
+    digits.retain(|byte| !byte.is_ascii_whitespace());
+    let bytes = BASE64.decode(digits).map(Bytes::from);
+    bytes.map_err(|_malformed| format!("`{member}` is not base64"))
+}
+
+/// A time as devices write it. Without a zone it is UTC.
+pub(crate) fn time(member: &str, value: &Value) -> Result<Option<Timestamp>, String> {
+    let counted = |text: &str| {
+        let is_number = text
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.');
+        time_range::time(text, &umbel_core::zone::Zone::UTC, Timestamp::default())
+            .filter(|_| is_number)
+    };
+    let read = match value {
+        Value::Null => return Ok(None),
+        Value::String(text) => Timestamp::parse_lenient(text.trim())
+            // Python's `isoformat() + "Z"` of a time that has a zone.
+            .or_else(|| Timestamp::parse(text.strip_suffix('Z')?))
+            .or_else(|| counted(text)),
+        Value::Number(number) => counted(&number.to_string()),
+        Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
+    };
+    let wrong = || format!("`{member}` must be a time like 2026-12-05T08:00:00Z");
+    read.map(Some).ok_or_else(wrong)
+}
+
+pub(crate) fn confidence(value: &Value) -> Result<Option<Confidence>, String> {
+    // One less a distance may be a little outside.
+    let near = value
+        .as_f64()
+        .filter(|number| (-0.01..=1.01).contains(number));
+    match near.and_then(|number| Confidence::new(number.clamp(0.0, 1.0))) {
+        None if !value.is_null() => Err("`confidence` must be a number from 0 to 1".to_owned()),
+        read => Ok(read),
+    }
+}

@@ -1,0 +1,232 @@
+//! Reading events: of the fleet, of one device, one of them, and how many.
+
+use std::str::FromStr;
+
+use axum::{Json, extract::State, response::Response};
+use serde::Serialize;
+use umbel_core::{
+    event::{Event, Filter},
+    ids::IdError,
+    time::Timestamp,
+};
+use umbel_services::access::Scope;
+use utoipa::ToSchema;
+
+use super::{
+    EventPath, events,
+    model::{DeviceEvent, DeviceEvents},
+    stored,
+};
+use crate::{
+    api::{
+        Context,
+        devices::filter::{Wanted, filter},
+        history::{input::time, time_range::DAY},
+        input::{DevicePath, Paging, Parameters, Segments, TextFilter},
+        openapi::problems::{Always, OnDevice},
+    },
+    problem::Problem,
+};
+
+/// Event filters.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Which {
+    /// Only events about this person.
+    #[param(min_length = 1, max_length = 128)]
+    person: Option<String>,
+    /// Only events of this kind.
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    kind: TextFilter,
+    /// Only events at or after this time: RFC 3339, a date, `-24h`, or Unix time in seconds or milliseconds.
+    #[param(example = "-24h")]
+    from: Option<String>,
+    /// Only events before this time.
+    #[param(example = "now")]
+    to: Option<String>,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Whose {
+    /// Only events of this device.
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: Option<String>,
+    /// Only events with this ID. Several devices can use the same ID.
+    #[param(min_length = 1, max_length = 128)]
+    id: Option<String>,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Order {
+    /// `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters.
+    #[param(default = "time", pattern = "^(time|arrival)$")]
+    order: Option<String>,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Since {
+    /// Count events at or after this time.
+    #[param(default = "-24h")]
+    from: Option<String>,
+}
+
+/// An event count.
+#[derive(Serialize, ToSchema)]
+pub(super) struct EventCount {
+    /// Number of events.
+    count: u64,
+}
+
+fn id<T: FromStr<Err = IdError>>(name: &str, value: Option<&str>) -> Result<Option<T>, Problem> {
+    let id = value.map(str::parse).transpose();
+    id.map_err(|why: IdError| Problem::invalid(format!("query:{name}"), "invalid", why.to_string()))
+}
+
+fn wanted(parameters: &Parameters, now: Timestamp) -> Result<Filter, Problem> {
+    let query: Which = parameters.parse()?;
+    let options: Whose = parameters.parse()?;
+    Ok(Filter {
+        device: id("device", options.device.as_deref())?,
+        id: id("id", options.id.as_deref())?,
+        person: id("person", query.person.as_deref())?,
+        kind: query.kind.text,
+        since: time(parameters, ("from", query.from.as_deref()), now)?,
+        until: time(parameters, ("to", query.to.as_deref()), now)?,
+        devices: None,
+    })
+}
+
+fn page(parameters: &Parameters, events: Vec<Event>, next: Option<impl ToString>) -> Response {
+    let items = events.into_iter().map(DeviceEvent::from).collect();
+    let next = next.map(|next| next.to_string());
+    parameters.page(next.as_deref(), |next| DeviceEvents { items, next })
+}
+
+async fn latest(
+    context: &Context,
+    parameters: &Parameters,
+    filter: Filter,
+) -> Result<Response, Problem> {
+    let (before, limit) = (
+        parameters.after(|key| key.parse().ok())?,
+        parameters.limit()?,
+    );
+    let found = events(context)?.store.list(filter, before, limit).await?;
+    Ok(page(parameters, found.events, found.next))
+}
+
+/// List the events of all devices.
+///
+/// Newest first.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/device-events",
+    permission = Scoped(Events, Read),
+    operation_id = "listDeviceEvents",
+    tag = "events",
+    params(Whose, Which, Wanted, Paging),
+    responses((status = 200, description = "A page of results", body = DeviceEvents), Always)
+)]
+pub(super) async fn of_fleet(
+    State(context): State<Context>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let devices = filter(&parameters, &context.services.catalog)?;
+    let filter = Filter {
+        devices: scope.narrow(devices).query,
+        ..wanted(&parameters, context.services.clock.wall())?
+    };
+    latest(&context, &parameters, filter).await
+}
+
+/// List the events of a device.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/events",
+    permission = Device(Events, Read),
+    operation_id = "listEventsOfDevice",
+    tag = "events",
+    params(DevicePath, Which, Order, Paging),
+    responses((status = 200, description = "A page of results", body = DeviceEvents), OnDevice)
+)]
+pub(super) async fn of_device(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let filter = wanted(&parameters, context.services.clock.wall())?;
+    let wrong = |detail| Problem::invalid("query:order", "invalid", detail);
+    let query: Order = parameters.parse()?;
+    let is_by_arrival = match query.order.as_deref() {
+        None | Some("time") => false,
+        Some("arrival") if filter == Filter::default() => true,
+        Some("arrival") => return Err(wrong("the order `arrival` does not support filters")),
+        Some(_) => return Err(wrong("the order must be `time` or `arrival`")),
+    };
+    let device = context.services.devices.get(&id).await?;
+    device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    if !is_by_arrival {
+        let device = Some(id);
+        return latest(&context, &parameters, Filter { device, ..filter }).await;
+    }
+    let after = parameters.after(|key| key.parse().ok())?.unwrap_or(0);
+    let store = events(&context)?.store;
+    let found = store.arrivals(&id, after, parameters.limit()?).await?;
+    let mut next = found.last().map(|event| event.number);
+    if let Some(last) = next
+        && store.arrivals(&id, last, 1).await?.is_empty()
+    {
+        next = None;
+    }
+    Ok(page(&parameters, found, next))
+}
+
+/// Get an event.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/events/{event}",
+    permission = Device(Events, Read),
+    operation_id = "getDeviceEvent",
+    tag = "events",
+    params(EventPath),
+    responses((status = 200, description = "The event", body = DeviceEvent), OnDevice)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    Segments(path): Segments<EventPath>,
+) -> Result<Json<DeviceEvent>, Problem> {
+    let event = stored(&events(&context)?, &path.id, &path.event).await?;
+    Ok(Json(event.into()))
+}
+
+/// Count the recent events of a device.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/event-count",
+    permission = Device(Events, Read),
+    operation_id = "countEventsOfDevice",
+    tag = "events",
+    params(DevicePath, Since),
+    responses((status = 200, description = "The number of events", body = EventCount), OnDevice)
+)]
+pub(super) async fn count(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    parameters: Parameters,
+) -> Result<Json<EventCount>, Problem> {
+    parameters.reject_repeats()?;
+    let now = context.services.clock.wall();
+    let yesterday = Timestamp::from_millis(now.millis().saturating_sub(DAY));
+    let query: Since = parameters.parse()?;
+    let since = time(&parameters, ("from", query.from.as_deref()), now)?.unwrap_or(yesterday);
+    let device = context.services.devices.get(&id).await?;
+    device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let counts = events(&context)?.store.counts(vec![id], since).await?;
+    let count = counts.into_values().sum();
+    Ok(Json(EventCount { count }))
+}

@@ -1,0 +1,197 @@
+//! `POST /api/v1/devices/{id}/events`: a device, or somebody for it, reports events.
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::{IntoResponse, Response},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use umbel_core::event::{Data, EventId, Part, PersonId};
+use umbel_services::{
+    access::Principal,
+    events::{Incoming, Inline},
+};
+use utoipa::ToSchema;
+
+use super::ingest::{self, BATCH_BYTES_MAX, EVENTS_MAX};
+use crate::{
+    api::{
+        Context, body,
+        input::{DevicePath, Segments},
+        openapi::problems::OnChange,
+    },
+    audit::Change,
+    problem::Problem,
+};
+
+/// An ordered batch of events from one device. The limits are 1,000 events and 3 MiB.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewEvents {
+    /// The events. Each is validated separately.
+    #[schema(value_type = Vec<NewEvent>, max_items = 1000)]
+    events: Vec<Value>,
+}
+
+/// An event or a part of one. Fields that are already stored for the event do not change.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewEvent {
+    /// The event ID, chosen by the device. A retry uses the same ID.
+    #[schema(value_type = String, min_length = 1, max_length = 128, example = "e-1")]
+    id: EventId,
+    /// The event kind: any word.
+    #[schema(example = "door_open")]
+    kind: Option<String>,
+    /// The time of the event, in RFC 3339.
+    #[serde(default)]
+    #[schema(value_type = Option<String>, example = "2026-12-05T08:00:00Z")]
+    at: Value,
+    /// When the event ended.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    ended_at: Value,
+    /// The ID of the person that the event is about. Do not use a name.
+    #[schema(value_type = Option<String>)]
+    person: Option<PersonId>,
+    /// The device's confidence.
+    #[serde(default)]
+    #[schema(value_type = Option<f64>, minimum = 0, maximum = 1)]
+    confidence: Value,
+    /// Additional data, up to 8 KiB.
+    #[schema(value_type = Option<Object>)]
+    data: Option<Map<String, Value>>,
+    /// Small pictures.
+    #[serde(default)]
+    attachments: Vec<NewAttachment>,
+}
+
+/// A picture embedded in an event.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewAttachment {
+    #[schema(example = "image")]
+    name: String,
+    #[schema(example = "image/jpeg")]
+    content_type: String,
+    /// The content in Base64.
+    base64: String,
+}
+
+/// The result of submitting events.
+#[derive(Default, Serialize, ToSchema)]
+struct EventsTaken {
+    /// Number of events stored by this request or an earlier one.
+    accepted: usize,
+    /// Number of accepted events that are new.
+    created: usize,
+    /// Number of events that were rejected permanently.
+    rejected: usize,
+    /// The reason for each rejection.
+    errors: Vec<EventRejected>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct EventRejected {
+    /// The zero-based position of the event in the request.
+    index: usize,
+    /// The event ID, if the event has one.
+    id: Option<String>,
+    error: String,
+}
+
+fn read(event: Value) -> Incoming {
+    let event: NewEvent = serde_path_to_error::deserialize(event).map_err(|why| why.to_string())?;
+    let part = Part {
+        kind: event.kind,
+        at: ingest::time("at", &event.at)?,
+        ended_at: ingest::time("ended_at", &event.ended_at)?,
+        person: event.person,
+        confidence: ingest::confidence(&event.confidence)?,
+        data: Data::of(&event.data.unwrap_or_default()).map_err(|why| why.to_string())?,
+        ..Part::new(event.id)
+    };
+    let inline = |one: NewAttachment| {
+        Ok(Inline {
+            bytes: ingest::decoded("base64", &one.base64)?,
+            name: one.name,
+            content_type: one.content_type,
+        })
+    };
+    let files = event.attachments.into_iter().map(inline);
+    Ok((part, files.collect::<Result<_, String>>()?))
+}
+
+/// Submit events of a device.
+///
+/// Responds after the events are replicated. You can safely retry after 429, 503 or 504. A device can authenticate with its own
+/// certificate.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/devices/{id}/events",
+    permission = DeviceOrSelf(Events, Write),
+    audit = ("event", "create"),
+    streamed_body,
+    operation_id = "postDeviceEvents",
+    tag = "events",
+    params(DevicePath),
+    request_body = NewEvents,
+    responses(
+        (status = 200, description = "All events are stored", body = EventsTaken),
+        (status = 207, description = "Some events were rejected, and the others are stored", body = EventsTaken),
+        OnChange
+    )
+)]
+pub(super) async fn post(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    body::check_type(&headers, body::JSON)?;
+    // `ingest` checks this too, but only after the body was parsed.
+    context.event_rate.check(id.as_str())?;
+    let reading = context
+        .large
+        .read(&principal, (&headers, body), BATCH_BYTES_MAX);
+    let (value, _room) = reading.await?;
+    if !value.is_object() {
+        return Err(Problem::invalid(
+            "#",
+            "type",
+            "the body must be a JSON object",
+        ));
+    }
+    let NewEvents { events: all } = body::shaped(value)?;
+    if all.len() > EVENTS_MAX {
+        let detail = format!("a request can have at most {EVENTS_MAX} events");
+        return Err(Problem::invalid("#/events", "too-many", detail));
+    }
+    let id_of = |event: &Value| Some(event.get("id")?.as_str()?.to_owned());
+    let ids: Vec<_> = all.iter().map(id_of).collect();
+    let all = all.into_iter().map(read).collect();
+    let results = super::events(&context)?
+        .ingest(&context.event_rate, &id, all)
+        .await?;
+    let mut taken = EventsTaken::default();
+    for (index, (id, result)) in ids.into_iter().zip(results).enumerate() {
+        match result {
+            Ok(is_new) => {
+                taken.accepted += 1;
+                taken.created += usize::from(is_new);
+            },
+            Err(error) => taken.errors.push(EventRejected { index, id, error }),
+        }
+    }
+    taken.rejected = taken.errors.len();
+    let status = match taken.rejected {
+        0 => StatusCode::OK,
+        _ => StatusCode::MULTI_STATUS,
+    };
+    // The events are their own record, and an entry in the audit log would be a second commit for each batch.
+    Ok((status, Extension(Change::Nothing), Json(taken)).into_response())
+}

@@ -1,0 +1,319 @@
+//! What people do with the entries of a list.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Extension, Json,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use umbel_actors::lists::{Changed, Entry};
+use umbel_core::access::{Area, Verb};
+use umbel_services::{access::Scope, time::Moment};
+use utoipa::ToSchema;
+
+use super::{SiteList, WhichList, check_reach, checked_id, entry::Enrollment};
+use crate::{
+    api::{
+        body,
+        input::{Paging, Parameters, Segments, SitePath},
+        openapi::problems::{OnOne, OnWrite},
+    },
+    audit::Change,
+    auth::Asker,
+    problem::{Kind, Problem},
+};
+
+/// Changes in one request: they are one entry of the log.
+const CHANGES_MAX: usize = 1_000;
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct EntryPath {
+    /// The entry ID.
+    #[param(min_length = 1, example = "EMP-20417")]
+    user_id: String,
+}
+
+/// An enrollment entry without its content.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentRevision {
+    user_id: String,
+    model: Option<String>,
+    /// The list version in which the entry last changed.
+    sync_version: u64,
+    changed_at: Moment,
+}
+
+/// A page of an enrollment list.
+#[derive(Serialize, ToSchema)]
+struct Enrollments {
+    items: Vec<EnrollmentRevision>,
+    /// The cursor of the next page. Omitted on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    sync_version: u64,
+    total_enrolled: u64,
+    /// The checksum over the entries of all models.
+    checksum: String,
+}
+
+/// Up to 1,000 changes.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct EnrollmentChanges {
+    /// Entries to add. Each replaces any entry with the same ID.
+    #[serde(default)]
+    additions: Vec<Enrollment>,
+    /// The IDs of the entries to remove.
+    #[serde(default)]
+    removals: Vec<String>,
+}
+
+/// The IDs of the changed entries. Entries that were already up to date are omitted.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentsChanged {
+    list: String,
+    sync_version: u64,
+    added: Vec<String>,
+    replaced: Vec<String>,
+    removed: Vec<String>,
+}
+
+/// List the entries of an enrollment list.
+///
+/// Sorted by ID. The content of the entries is omitted.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/sites/{name}/enrollments",
+    permission = Scoped(Enrollments, Read),
+    operation_id = "listEnrollments",
+    tag = "enrollments",
+    params(SitePath, WhichList, Paging),
+    responses(
+        (status = 200, description = "A page of results", body = Enrollments),
+        OnOne,
+    )
+)]
+pub(super) async fn list(list: SiteList, parameters: Parameters) -> Result<Response, Problem> {
+    let after = parameters
+        .after(|id| Some(id.to_owned()))?
+        .unwrap_or_default();
+    let limit = parameters.limit()?;
+    let (page, summary) = list.lists.page(&list.id, after, limit + 1).await?;
+    let next = page
+        .get(limit - 1)
+        .filter(|_| page.len() > limit)
+        .map(|(id, _)| id.clone());
+    let items = page
+        .into_iter()
+        .take(limit)
+        .map(|(user_id, revision)| EnrollmentRevision {
+            user_id,
+            model: revision.content.and_then(|content| content.model),
+            sync_version: revision.version,
+            changed_at: revision.at.into(),
+        });
+    Ok(parameters.page(next.as_deref(), |next| Enrollments {
+        items: items.collect(),
+        next,
+        sync_version: summary.version,
+        total_enrolled: summary.total,
+        checksum: summary.checksum,
+    }))
+}
+
+/// Change several enrollment entries atomically.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/sites/{name}/enrollments",
+    permission = Scoped(Enrollments, Write),
+    audit = ("enrollment", "change"),
+    operation_id = "changeEnrollments",
+    tag = "enrollments",
+    params(SitePath, WhichList),
+    request_body = EnrollmentChanges,
+    responses(
+        (status = 200, description = "The changes were applied", body = EnrollmentsChanged),
+        OnWrite,
+    )
+)]
+pub(super) async fn change(
+    list: SiteList,
+    Extension(asker): Extension<Asker>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let EnrollmentChanges {
+        additions,
+        removals,
+    } = body::exact_shape(&headers, &body)?;
+    if !removals.is_empty() {
+        check_reach(
+            &Scope(asker.reach(Area::Enrollments, Verb::Delete)?),
+            &list.id.site,
+        )?;
+    }
+    if additions.len() + removals.len() > CHANGES_MAX {
+        return Err(Problem::invalid(
+            "#",
+            "too-many",
+            format!("at most {CHANGES_MAX} changes at once"),
+        ));
+    }
+    let mut entries = BTreeMap::new();
+    let mut add = |at: &str, id: String, entry| match entries.insert(id.clone(), entry) {
+        Some(_) => Err(Problem::invalid(
+            at,
+            "repeated",
+            format!("{id} appears twice in this request"),
+        )),
+        None => Ok(()),
+    };
+    for (index, one) in additions.into_iter().enumerate() {
+        let at = format!("#/additions/{index}");
+        add(
+            &at,
+            one.user_id.clone(),
+            Some(one.checked(&list.id.name, &at)?),
+        )?;
+    }
+    for (index, id) in removals.into_iter().enumerate() {
+        add(&format!("#/removals/{index}"), id, None)?;
+    }
+    let (audited, changed) = commit(list, &headers, entries).await?;
+    Ok((audited, Json(changed)).into_response())
+}
+
+/// Get an enrollment entry with its content.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Read),
+    operation_id = "getEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    responses(
+        (status = 200, description = "The entry", body = Enrollment),
+        OnOne,
+    )
+)]
+pub(super) async fn get(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+) -> Result<Json<Enrollment>, Problem> {
+    let body = list
+        .lists
+        .read(&list.id, vec![user_id.clone()])
+        .await?
+        .pop();
+    Enrollment::stored(&body.ok_or_else(|| Problem::not_found("enrollment", &user_id))?).map(Json)
+}
+
+/// Add or replace an enrollment entry.
+///
+/// Idempotent.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Write),
+    audit = ("enrollment", "change"),
+    operation_id = "putEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    request_body = Enrollment,
+    responses(
+        (status = 200, description = "The entry was replaced, or was already up to date", body = EnrollmentsChanged),
+        (status = 201, description = "The entry was added", body = EnrollmentsChanged),
+        OnWrite,
+    )
+)]
+pub(super) async fn put(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    checked_id("path:user_id", &user_id)?;
+    let mut one: Enrollment = body::exact_shape(&headers, &body)?;
+    if !one.user_id.is_empty() && one.user_id != user_id {
+        return Err(Problem::invalid(
+            "#/user_id",
+            "invalid",
+            "`user_id` differs from the ID in the path",
+        ));
+    }
+    one.user_id.clone_from(&user_id);
+    let entry = one.checked(&list.id.name, "#")?;
+    let (audited, changed) = commit(list, &headers, [(user_id, Some(entry))].into()).await?;
+    let status = if changed.added.is_empty() {
+        StatusCode::OK
+    } else {
+        StatusCode::CREATED
+    };
+    Ok((status, audited, Json(changed)).into_response())
+}
+
+/// Remove an enrollment entry.
+///
+/// Devices remove it at their next sync.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/sites/{name}/enrollments/{user_id}",
+    permission = Scoped(Enrollments, Delete),
+    audit = ("enrollment", "delete"),
+    operation_id = "deleteEnrollment",
+    tag = "enrollments",
+    params(SitePath, EntryPath, WhichList),
+    responses(
+        (status = 204, description = "The entry was removed"),
+        OnWrite,
+    )
+)]
+pub(super) async fn delete(
+    list: SiteList,
+    Segments(EntryPath { user_id }): Segments<EntryPath>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (audited, changed) = commit(list, &headers, [(user_id.clone(), None)].into()).await?;
+    if changed.removed.is_empty() {
+        return Err(Problem::not_found("enrollment", &user_id));
+    }
+    Ok((audited, StatusCode::NO_CONTENT).into_response())
+}
+
+/// The audit log gets the ids, and nothing of what entries hold.
+async fn commit(
+    list: SiteList,
+    headers: &HeaderMap,
+    entries: BTreeMap<String, Option<Entry>>,
+) -> Result<(Extension<Change>, EnrollmentsChanged), Problem> {
+    if headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
+        return Err(
+            Problem::new(Kind::PreconditionFailed).with_detail("list entries have no ETags")
+        );
+    }
+    let changed = list.lists.change(&list.id, entries).await?;
+    let Changed {
+        version,
+        added,
+        replaced,
+        removed,
+    } = changed.map_err(|full| Problem::new(Kind::Conflict).with_detail(full))?;
+    let is_same = added.is_empty() && replaced.is_empty() && removed.is_empty();
+    let changed = EnrollmentsChanged {
+        list: list.id.name,
+        sync_version: version,
+        added,
+        replaced,
+        removed,
+    };
+    let audited = if is_same {
+        Change::Nothing
+    } else {
+        Change::created(&body::members(&changed))
+    };
+    Ok((Extension(audited), changed))
+}

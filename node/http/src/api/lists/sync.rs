@@ -1,0 +1,260 @@
+//! `GET /api/v1/enrollments/sync`: a device says which version of a list it has, and gets what it lacks.
+
+use std::io;
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use umbel_actors::{DeviceView, Lists};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    ids::DeviceId,
+    list_sync::{FACES, ListId, Source, is_for},
+};
+use umbel_services::{access::Scope, time::Moment};
+use utoipa::ToSchema;
+
+use super::{WhichList, entry::Enrollment, list_name, lists, status};
+use crate::{
+    api::{
+        Context, body,
+        input::{Parameters, TextFilter},
+        openapi::problems::OnChange,
+    },
+    auth::Asker,
+    problem::{Kind, Problem},
+};
+
+/// How an answer ends, after its additions.
+const END: &[u8] = b"]}";
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Having {
+    /// The device ID. Default: the ID in the `X-Device-ID` header or the certificate.
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    #[expect(
+        dead_code,
+        reason = "authorization reads it before the query is validated"
+    )]
+    device_id: Option<String>,
+    /// The device's current `sync_version`, or 0 if it has no entries.
+    #[param(value_type = u64, required = false, default = 0)]
+    since_version: Option<String>,
+    /// Whether to force a full sync.
+    #[param(value_type = bool, required = false, default = false)]
+    force_full: Option<String>,
+    /// Only entries of this model.
+    #[param(value_type = String, required = false, min_length = 1, max_length = 128)]
+    model: TextFilter,
+}
+
+/// The changes that a device must apply.
+#[derive(Serialize, ToSchema)]
+struct EnrollmentSync {
+    /// The version to send with the next request.
+    sync_version: u64,
+    /// Whether the device must first delete all its entries.
+    full_sync_required: bool,
+    /// Number of entries that the device has after the sync.
+    total_enrolled: u64,
+    /// The checksum of the device's entries after the sync.
+    checksum: String,
+    synced_at: Moment,
+    /// The IDs of the entries to remove.
+    removals: Vec<String>,
+    /// Entries to add or replace.
+    // Last, because they are written into the text as they are read.
+    additions: Vec<Enrollment>,
+}
+
+/// Sync an enrollment list to a device.
+///
+/// Returns the changes to its site's list that the device does not have. Umbel records every request as the device's last sync,
+/// regardless of the caller.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/enrollments/sync",
+    // The query names the device.
+    permission = InHandler,
+    operation_id = "syncEnrollments",
+    tag = "enrollments",
+    params(Having, WhichList),
+    responses(
+        (status = 200, description = "The changes to apply", body = EnrollmentSync),
+        OnChange,
+    )
+)]
+pub(super) async fn sync(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (id, device) = who(&context, &asker, &parameters, &headers).await?;
+    let (lists, name) = (lists(&context)?, list_name(&parameters)?);
+    let query: Having = parameters.parse()?;
+    let since: u64 = query
+        .since_version
+        .as_deref()
+        .unwrap_or("0")
+        .parse()
+        .map_err(|_no_number| {
+            Problem::invalid(
+                "query:since_version",
+                "type",
+                "`since_version` must be a non-negative integer",
+            )
+        })?;
+    let source = status::source(&device, query.model.text)?;
+    let list = ListId {
+        site: source.site.clone(),
+        name,
+    };
+    let before = status::read(&context, &id, &list.name).await?;
+    let before = before.issued_by(lists.issuer().await.ok());
+    let is_forced = match query.force_full.as_deref() {
+        // As Python writes them.
+        Some("True") => true,
+        Some("False") => false,
+        _ => parameters.flag("force_full")?,
+    };
+    let continues = !is_forced && before.continues(&source, since);
+    let (diff, summary) = lists
+        .diff(&list, continues.then_some(since), source.model.clone())
+        .await?;
+    let now = context.services.clock.wall();
+    let mut after = before.after(source.clone(), since, &diff, now);
+    after.checksum = Some(summary.checksum.clone());
+    let answer = body::bytes(&EnrollmentSync {
+        sync_version: diff.version,
+        full_sync_required: diff.is_full,
+        total_enrolled: summary.total,
+        checksum: summary.checksum,
+        synced_at: now.into(),
+        removals: diff.removals,
+        additions: Vec::new(),
+    });
+    let mut additions = Additions {
+        lists,
+        list,
+        source,
+        ids: diff.additions.into_iter(),
+        is_begun: false,
+    };
+    let first = [
+        answer.strip_suffix(END).unwrap_or_default(),
+        &additions.part().await?,
+    ]
+    .concat();
+    // Asking for lists that nobody made must not fill a device with shadows.
+    let is_made =
+        additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
+    let noted = if is_made {
+        status::write(&context, &id, &additions.list.name, &after).await
+    } else {
+        Ok(())
+    };
+    // Removals reach a device even while nothing can be written, unless the next answer depends on this note.
+    if after.source != before.source || after.reset {
+        noted?;
+    }
+    let headers = [
+        (header::CONTENT_TYPE, "application/json"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    Ok((headers, additions.after(first)).into_response())
+}
+
+/// The device for which somebody asks, if they may.
+async fn who(
+    context: &Context,
+    asker: &Asker,
+    parameters: &Parameters,
+    headers: &HeaderMap,
+) -> Result<(DeviceId, DeviceView), Problem> {
+    let own = asker.device();
+    let reach = if own.is_some() {
+        Reach::Everything
+    } else {
+        asker.reach(Area::Enrollments, Verb::Read)?
+    };
+    let named = parameters
+        .one("device_id")
+        .or_else(|| headers.get("x-device-id")?.to_str().ok());
+    let named = named.or_else(|| own.map(DeviceId::as_str));
+    let named = named.ok_or_else(|| {
+        Problem::invalid("query:device_id", "required", "`device_id` is required")
+    })?;
+    let id = DeviceId::parse(named)
+        .map_err(|why| Problem::invalid("query:device_id", "invalid", why.to_string()))?;
+    if own.is_some_and(|own| *own != id) {
+        return Err(Problem::new(Kind::Forbidden)
+            .with_detail("`device_id` does not match the device of the certificate"));
+    }
+    let device = context
+        .services
+        .devices
+        .get(&id)
+        .await?
+        .filter(|device| Scope(reach).has(device));
+    Ok((
+        id,
+        device.ok_or_else(|| Problem::not_found("device", named))?,
+    ))
+}
+
+/// The additions of an answer, read a part at a time: a whole list has tens of megabytes, and all devices of a site ask at once.
+/// An entry that changes meanwhile goes as it is by then, and comes again with the next sync.
+struct Additions {
+    lists: Lists,
+    list: ListId,
+    source: Source,
+    ids: std::vec::IntoIter<String>,
+    is_begun: bool,
+}
+
+impl Additions {
+    async fn part(&mut self) -> Result<Vec<u8>, Problem> {
+        let ids = self.ids.by_ref().take(Lists::READ_MAX).collect();
+        let mut part = Vec::new();
+        for stored in self.lists.read(&self.list, ids).await? {
+            let mut entry = Enrollment::stored(&stored)?;
+            if !is_for(entry.model.as_deref(), self.source.model.as_deref()) {
+                continue;
+            }
+            entry.display_name = entry.display_name.filter(|_| self.source.dev_mode);
+            if std::mem::replace(&mut self.is_begun, true) {
+                part.push(b',');
+            }
+            part.extend_from_slice(&body::bytes(&entry));
+        }
+        if self.ids.len() == 0 {
+            part.extend_from_slice(END);
+        }
+        Ok(part)
+    }
+
+    /// The whole answer. If a later part cannot be read the connection breaks, and what came is no JSON.
+    fn after(self, first: Vec<u8>) -> Body {
+        if self.ids.len() == 0 {
+            return first.into();
+        }
+        let rest = stream::try_unfold(self, |mut this| async move {
+            if this.ids.len() == 0 {
+                return Ok(None);
+            }
+            match this.part().await {
+                Ok(part) => Ok(Some((part, this))),
+                Err(problem) => Err(io::Error::other(problem.kind.title())),
+            }
+        });
+        Body::from_stream(stream::iter([Ok(first)]).chain(rest))
+    }
+}

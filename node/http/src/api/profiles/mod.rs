@@ -1,0 +1,227 @@
+//! What a profile makes of a message, and which commands the profile of a device has. Profiles themselves are resources of the
+//! catalog, and their counters are those of their streams.
+
+pub(super) mod model;
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State, http::HeaderMap};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    catalog::Name,
+    controller::SensorTopic,
+    ids::ClientId,
+    message::{Message, Qos},
+    profile::{CommandRule, Profile, Trial},
+    stream::F2_SENSORS,
+};
+use umbel_services::access::Principal;
+use utoipa::ToSchema;
+
+use super::{
+    Context, body,
+    catalog::read,
+    input::{DevicePath, Segments},
+    openapi::problems::{OnChange, OnDevice},
+    routes::{Route, routes},
+    streams::{decode_frame, trial_payload},
+};
+use crate::{audit::Change, problem::Problem};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![attempt, of_device]
+}
+
+/// The path of a profile.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+struct ProfilePath {
+    /// The name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$", example = "f2")]
+    name: Name,
+}
+
+/// A test message.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ProfileTrial {
+    /// The topic.
+    #[schema(example = "stat/f2-02005e1000a1/access-control-mode/J2/strike-1")]
+    topic: String,
+    /// The payload as text.
+    #[schema(example = "{\"status\": true}")]
+    payload: Option<String>,
+    /// The payload in Base64, instead of `payload`.
+    payload_base64: Option<String>,
+    /// The client ID of the publisher. Policies are not checked.
+    client: Option<String>,
+}
+
+/// The result of a profile test.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "describes what core tells")]
+struct ProfileTried {
+    /// The device that the message belongs to.
+    device: Option<String>,
+    /// The metric values by name.
+    metrics: BTreeMap<String, f64>,
+    /// The decoded event: `id`, `kind`, `at` or `ended_at`, `confidence` and `data`.
+    event: Option<Value>,
+    /// `online` or `offline`.
+    presence: Option<String>,
+    /// The state to merge into the classic shadow.
+    shadow: Option<Value>,
+    /// The data for the registry.
+    registration: Option<Value>,
+    /// The message answers a command that waits for one of these values.
+    answers: Vec<String>,
+    /// The commands whose desired state is sent again.
+    restore: Vec<String>,
+    /// The first error. The rest of the message might still have been decoded.
+    error: Option<String>,
+}
+
+/// Test a profile with a message.
+///
+/// You can test a built-in profile without applying it. Nothing is published or stored.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/profiles/{name}/test",
+    permission = Scoped(Catalog(Kind::Profile), Read),
+    audit = ("profile", "test"),
+    operation_id = "testProfile",
+    tag = "catalog",
+    params(ProfilePath),
+    request_body = ProfileTrial,
+    responses((status = 200, description = "The result", body = ProfileTried), OnChange)
+)]
+async fn attempt(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(ProfilePath { name }): Segments<ProfilePath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(Extension<Change>, Json<Trial>), Problem> {
+    let trial: ProfileTrial = body::shape(&headers, &body)?;
+    let profile = read(&context, |catalog| catalog.profile(&name));
+    let profile = profile.or_else(|| Profile::shipped(name.as_str()));
+    let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
+    let tried = trial_payload(trial.payload, trial.payload_base64).and_then(|payload| {
+        let client = trial.client.as_deref().map(ClientId::parse).transpose();
+        let client = client.map_err(|error| error.to_string())?;
+        let (payload, now) = (Bytes::from(payload), context.services.clock.wall());
+        let tried = profile.trial(&trial.topic, payload.clone(), client, now);
+        Ok((
+            tried,
+            Message::from_cluster(trial.topic, payload, Qos::AtMostOnce, now),
+        ))
+    });
+    let tried = match tried {
+        Ok((tried, message)) => with_sensor(&context, &principal, tried, &message).await?,
+        Err(why) => Trial::failed(why),
+    };
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+/// The frame of a controller's sensor is decoded by the metadata, and its values are the sensor's.
+async fn with_sensor(
+    context: &Context,
+    principal: &Principal,
+    mut tried: Trial,
+    message: &Message,
+) -> Result<Trial, Problem> {
+    let is_frame = tried.error.is_none() && SensorTopic::parse(&message.topic).is_some();
+    let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
+    let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
+        return Ok(tried);
+    };
+    let decoded = decode_frame(context, principal, &stream, message)
+        .await?
+        .unwrap_or_default();
+    let readings = decoded
+        .reports
+        .iter()
+        .flat_map(|report| report.readings.iter());
+    tried
+        .metrics
+        .extend(readings.map(|(name, value)| (name.to_owned(), value)));
+    tried.device = decoded.device.or(tried.device);
+    tried.error = decoded.error.map(|error| error.to_string());
+    Ok(tried)
+}
+
+/// The profile of a device.
+#[derive(Serialize, ToSchema)]
+struct DeviceProfile {
+    /// The profile name. Null if the device has no profile.
+    name: Option<String>,
+    /// The commands that the device supports. Send their parameters as the `payload` of a command.
+    commands: Vec<ProfileCommand>,
+}
+
+/// A command of a profile.
+#[derive(Serialize, ToSchema)]
+struct ProfileCommand {
+    /// The command name.
+    name: String,
+    /// What the command does.
+    description: Option<String>,
+    /// Sorted by name.
+    parameters: Vec<CommandParameter>,
+}
+
+/// A parameter of a command.
+#[derive(Serialize, ToSchema)]
+struct CommandParameter {
+    /// The command name.
+    name: String,
+    /// A description of the valid values.
+    #[schema(example = "a whole number from 1 to 255")]
+    expected: String,
+    /// The value to use if the parameter is omitted and was never set before.
+    default: Option<Value>,
+}
+
+impl ProfileCommand {
+    fn new((name, rule): (&Name, &CommandRule)) -> Self {
+        let parameters = rule
+            .parameters()
+            .map(|(name, expected, default)| CommandParameter {
+                name: name.to_owned(),
+                expected,
+                default: default.cloned().map(Value::from),
+            });
+        Self {
+            name: name.to_string(),
+            description: rule.description.clone(),
+            parameters: parameters.collect(),
+        }
+    }
+}
+
+/// Get the profile of a device and its commands.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/profile",
+    permission = Device(Devices, Read),
+    operation_id = "getDeviceProfile",
+    tag = "devices",
+    params(DevicePath),
+    responses((status = 200, description = "The profile, if the device has one", body = DeviceProfile), OnDevice)
+)]
+async fn of_device(
+    State(context): State<Context>,
+    Segments(DevicePath { id }): Segments<DevicePath>,
+) -> Result<Json<DeviceProfile>, Problem> {
+    let view = context.services.devices.get(&id).await?;
+    let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
+    let profile = profiles.of(&view.record.attributes);
+    let commands = profile.iter().flat_map(|profile| profile.commands());
+    Ok(Json(DeviceProfile {
+        name: profile.map(|profile| profile.name.to_string()),
+        commands: commands.map(ProfileCommand::new).collect(),
+    }))
+}

@@ -1,0 +1,260 @@
+//! `POST /api/v1/templates/{name}/test`: what a device would become by a template, or why it would not. Nothing is made, and
+//! nobody outside is asked.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State, http::HeaderMap};
+use bytes::Bytes;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::{Kind as Resource, Name, Template},
+    certificate::CertificateId,
+    provisioning::{Described, Said},
+};
+use umbel_pki::{certificate_id, template_parameters};
+use umbel_services::{
+    access::Scope,
+    certificates::{CertificateIssuer, Door, policies::names},
+    provisioning::enrolment::{Declined, Proof, decide},
+};
+use utoipa::ToSchema;
+
+use crate::{
+    api::{Context, body, input::Segments, openapi::problems::OnChange},
+    audit::Change,
+    auth::Asker,
+    problem::{Kind, Problem},
+};
+
+/// The path of a template.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct TemplatePath {
+    /// The name.
+    #[param(value_type = String, pattern = "^[a-zA-Z0-9_-]{1,36}$", example = "lamps")]
+    name: Name,
+}
+
+/// A simulated provisioning request.
+#[derive(Debug, Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Attempt {
+    /// The parameters that the device sends.
+    #[schema(required = false, example = json!({ "SerialNumber": "1" }))]
+    parameters: BTreeMap<String, String>,
+    /// The bootstrap or manufacturer certificate that the device presents, as PEM. Any further certificates are its CA's.
+    #[schema(required = false)]
+    certificate: Option<String>,
+}
+
+/// The result of a template test.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TemplateTestResult)]
+pub(crate) struct Tried {
+    /// Whether the device would be provisioned.
+    allowed: bool,
+    /// All reasons why the device would be rejected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    refusals: Vec<Hindrance>,
+    /// The resulting device. Omitted if it cannot be determined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    device: Option<Outlook>,
+    /// The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
+    /// it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, example = "inventory")]
+    hook: Option<String>,
+}
+
+/// A reason for rejection, as the device would receive it.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = ProvisioningRejection)]
+pub(crate) struct Hindrance {
+    /// The `errorCode`.
+    #[schema(value_type = String, example = "InvalidParameters")]
+    code: &'static str,
+    /// The problem and how to fix it.
+    why: String,
+}
+
+/// The device that provisioning would create.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = TemplateTestDevice)]
+pub(crate) struct Outlook {
+    /// The device ID.
+    id: String,
+    /// Whether the device was already created or given attributes.
+    exists: bool,
+    /// The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, value_type = Object)]
+    changes: Option<Box<RawValue>>,
+    /// The groups that the template names.
+    groups: Vec<String>,
+    /// The names of the certificate's policies.
+    #[schema(value_type = Vec<String>)]
+    policies: Vec<Name>,
+    /// The status that the certificate would have, usually `active`.
+    #[schema(value_type = String, example = "active")]
+    certificate: &'static str,
+    /// The configuration that the device would receive.
+    configuration: BTreeMap<String, String>,
+}
+
+/// Test a provisioning template.
+///
+/// Returns the device that these parameters would produce, or all reasons for rejecting it. Creates nothing.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/templates/{name}/test",
+    permission = Scoped(Catalog(Kind::Template), Read),
+    audit = ("template", "test"),
+    operation_id = "testTemplate",
+    tag = "devices",
+    params(TemplatePath),
+    request_body = Attempt,
+    responses((status = 200, description = "The test result", body = Tried), OnChange)
+)]
+pub(crate) async fn attempt(
+    State(context): State<Context>,
+    Segments(TemplatePath { name }): Segments<TemplatePath>,
+    Extension(asker): Extension<Asker>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<(Extension<Change>, Json<Tried>), Problem> {
+    let attempt: Attempt = body::shape(&headers, &body)?;
+    let mut found = None;
+    context.services.catalog.read(|catalog| {
+        let template = catalog.get(Resource::Template, &name);
+        found = template.and_then(|template| Template::of(template));
+    });
+    let template = found.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
+    let signers = &context.services.issuer;
+    // The right to the route is one to templates.
+    let scope = Scope(asker.principal.rights.reach(Area::Devices, Verb::Read));
+    let chain = attempt
+        .certificate
+        .as_deref()
+        .map(chain)
+        .transpose()?
+        .unwrap_or_default();
+    let judged = chain
+        .first()
+        .map(|_| signers.try_proof(&chain, &name))
+        .transpose();
+    let is_first_connect = judged == Ok(Some(Door::FirstConnect));
+    let mut refusals = Vec::from_iter(closed(&template, &name, is_first_connect));
+    refusals.extend(judged.err().map(|why| Hindrance::new("AccessDenied", why)));
+    let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
+        (certificate_id(leaf), template_parameters(leaf))
+    } else {
+        refusals.extend(unasked(signers, &template));
+        // Which certificate it will be is not known yet.
+        (CertificateId::new([0; 32]), attempt.parameters)
+    };
+    let device = match template.claimed(&certificate.to_string(), parameters) {
+        Ok(described) => {
+            let (device, refusal) = outlook(&context, &scope, described).await?;
+            refusals.extend(refusal);
+            Some(device)
+        },
+        Err(why) => {
+            refusals.push(Hindrance::new("InvalidParameters", why.to_string()));
+            None
+        },
+    };
+    let tried = Tried {
+        allowed: refusals.is_empty(),
+        refusals,
+        device,
+        hook: template.hook.filter(|_| !is_first_connect),
+    };
+    Ok((Extension(Change::Nothing), Json(tried)))
+}
+
+impl Hindrance {
+    fn new(code: &'static str, why: impl Into<String>) -> Self {
+        let why = why.into();
+        Self { code, why }
+    }
+}
+
+/// Whether devices may come by a template at all.
+fn closed(template: &Template, name: &Name, is_first_connect: bool) -> Option<Hindrance> {
+    let why = if !template.is_enabled {
+        format!("the template `{name}` is not enabled: set `enabled: true`")
+    } else if template.is_for_first_connect && !is_first_connect {
+        format!(
+            "the template `{name}` is for devices that connect with a manufacturer certificate: test it with such a certificate"
+        )
+    } else {
+        return None;
+    };
+    Some(Hindrance::new("ResourceNotFound", why))
+}
+
+fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
+    let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    chain.ok_or_else(|| {
+        Problem::invalid(
+            "#/certificate",
+            "invalid",
+            "must be a certificate in PEM format",
+        )
+    })
+}
+
+/// Whether the hook of a template is somebody whom this node can ask.
+fn unasked(signers: &CertificateIssuer, template: &Template) -> Option<Hindrance> {
+    let hook = template.hook.as_deref()?;
+    let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
+    (!signers.has_hook(hook)).then(|| Hindrance::new("InvocationError", why))
+}
+
+/// What a device would be, and why it would not.
+async fn outlook(
+    context: &Context,
+    scope: &Scope,
+    described: Described,
+) -> Result<(Outlook, Option<Hindrance>), Problem> {
+    let thing = described.thing;
+    let current = context.services.devices.get(&thing.name).await?;
+    if current.as_ref().is_some_and(|device| !scope.has(device)) {
+        let detail = "the resulting device is outside your device scope";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let (device, said) = ((&thing.name, current.as_ref()), Said::from(&thing));
+    let decided = decide(
+        &context.services,
+        &Proof::Bootstrap(None),
+        device,
+        &said,
+        false,
+    );
+    let (changes, refusal) = match decided {
+        Ok((patch, _)) => {
+            let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
+            (RawValue::from_string(patch).ok(), None)
+        },
+        Err(why) => {
+            let declined = Declined::from(why);
+            (None, Some(Hindrance::new(declined.code(), declined.why)))
+        },
+    };
+    let outlook = Outlook {
+        id: thing.name.as_str().to_owned(),
+        exists: current.is_some(),
+        changes,
+        groups: thing.groups,
+        policies: names(&described.policies),
+        certificate: described.status.word(),
+        configuration: described.configuration,
+    };
+    Ok((outlook, refusal))
+}

@@ -1,0 +1,276 @@
+//! Watching and steering rollouts. They are made, changed and deleted as every resource of the catalog is.
+
+use axum::{Extension, Json, extract::State, response::Response};
+use futures_util::future::try_join_all;
+use umbel_actors::{Filter, rollouts::Of};
+use umbel_core::{
+    access::{self, Area, Reach},
+    catalog::{Change, Conditions, Kind, Name, Verb},
+    ids::ClientId,
+    rollout::{Cancel, Order, Rollout, Steer},
+};
+use umbel_services::access::{Principal, Scope, visibility::is_visible};
+
+use self::{
+    executions::ByStatus,
+    model::{Executions, RolloutOrder, RolloutStatus},
+};
+use super::{
+    Context,
+    body::Shape,
+    catalog::{ResourcePath, problem, read},
+    input::{Paging, Parameters, Segments},
+    openapi::problems::{OnChange, OnOne},
+    routes::{Route, routes},
+};
+use crate::problem::Problem;
+
+pub(super) mod executions;
+pub(super) mod model;
+pub(super) mod overview;
+mod skip;
+
+/// Records that are asked for at once; some are on other nodes.
+const AT_ONCE: usize = 64;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        status,
+        overview::statuses,
+        list,
+        start,
+        pause,
+        resume,
+        advance,
+        abort,
+        rollback,
+        executions::commands,
+        executions::send,
+        executions::get,
+        executions::cancel,
+        executions::of_rollouts
+    ]
+}
+
+/// Get the status of a rollout.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/rollouts/{name}/status",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
+    operation_id = "getRolloutStatus",
+    tag = "rollouts",
+    params(ResourcePath),
+    responses((status = 200, description = "The status of the rollout", body = RolloutStatus), OnOne)
+)]
+async fn status(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<RolloutStatus>, Problem> {
+    let rollout = find_visible(&context, &scope, &name).await?;
+    let mut observed = None;
+    if let (Reach::Everything, Ok(executions)) =
+        (sight(&principal), context.services.fleet.executions())
+    {
+        let progress = executions.progress(&[&rollout]).await.unwrap_or_default();
+        observed = progress.first().map(|progress| progress.observed);
+    }
+    Ok(Json(RolloutStatus::new(
+        &rollout,
+        observed,
+        context.services.clock.shared(),
+    )))
+}
+
+/// List the executions of a rollout.
+///
+/// Sorted by device ID.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/rollouts/{name}/executions",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
+    operation_id = "listRolloutExecutions",
+    tag = "rollouts",
+    params(ResourcePath, ByStatus, Paging),
+    responses((status = 200, description = "A page of executions", body = Executions), OnOne)
+)]
+async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    let of = Of::Rollout(find_visible(&context, &scope, &name).await?.id());
+    executions::page(&context, &parameters, of, sight(&principal)).await
+}
+
+/// The route of an order.
+macro_rules! order {
+    ($(#[$doc:meta])* $handler:ident, $path:literal, $id:literal, $order:expr) => {
+        $(#[$doc])*
+        #[umbel_macros::route(
+            post,
+            path = $path,
+            permission = Scoped(Catalog(Kind::Rollout), Write),
+            audit = ("rollout", stringify!($handler)),
+            operation_id = $id,
+            tag = "rollouts",
+            params(ResourcePath),
+            request_body = RolloutOrder,
+            responses((status = 200, description = "The new status of the rollout", body = RolloutStatus), OnChange)
+        )]
+        async fn $handler(
+            State(context): State<Context>,
+            Extension(principal): Extension<Principal>,
+            Segments(ResourcePath { name }): Segments<ResourcePath>,
+            Shape(said): Shape<RolloutOrder>,
+        ) -> Result<Json<RolloutStatus>, Problem> {
+            steer(&context, &principal, name, $order, said).await
+        }
+    };
+}
+
+order! {
+    /// Start a draft rollout, or start a scheduled rollout early.
+    start, "/api/v1/rollouts/{name}/start", "startRollout", Order::Start
+}
+order! {
+    /// Pause a rollout.
+    ///
+    /// The rollout releases no more devices. Devices that were already released continue.
+    pause, "/api/v1/rollouts/{name}/pause", "pauseRollout", Order::Pause
+}
+order! {
+    /// Resume a paused rollout.
+    ///
+    /// If a gate paused the rollout, Umbel evaluates the gate again.
+    resume, "/api/v1/rollouts/{name}/resume", "resumeRollout", Order::Resume
+}
+order! {
+    /// Start the next stage of a rollout, regardless of its gate.
+    ///
+    /// Use this to approve a stage manually.
+    advance, "/api/v1/rollouts/{name}/advance", "advanceRollout", Order::Advance
+}
+order! {
+    /// Abort a rollout.
+    ///
+    /// Cancels the executions that devices have not received yet.
+    abort, "/api/v1/rollouts/{name}/abort", "abortRollout", Order::Abort(Cancel::Queued)
+}
+order! {
+    /// Roll back a rollout.
+    ///
+    /// Restores the previous configuration, shadow or record of each device.
+    rollback, "/api/v1/rollouts/{name}/rollback", "rollBackRollout", Order::RollBack
+}
+
+async fn steer(
+    context: &Context,
+    principal: &Principal,
+    name: Name,
+    order: Order,
+    said: RolloutOrder,
+) -> Result<Json<RolloutStatus>, Problem> {
+    if said.skip_absent {
+        if order != Order::Resume {
+            return Err(Problem::invalid(
+                "#/skip_absent",
+                "invalid",
+                "only `resume` can skip absent devices",
+            ));
+        }
+        let rollout = find(context, &name)?;
+        if rollout.status.state.is_live() {
+            skip::absent(context, &rollout).await?;
+        }
+        if rollout.status.state == umbel_core::rollout::State::Running {
+            return Ok(Json(RolloutStatus::new(
+                &rollout,
+                None,
+                context.services.clock.wall(),
+            )));
+        }
+    }
+    let order = match (order, said.force) {
+        (Order::Abort(_), true) => Order::Abort(Cancel::All),
+        (_, true) => {
+            return Err(Problem::invalid(
+                "#/force",
+                "invalid",
+                "only an abort can be forced",
+            ));
+        },
+        (order, false) => order,
+    };
+    let change = Change {
+        kind: Kind::Rollout,
+        name: name.clone(),
+        verb: Verb::Steer(Steer {
+            reason: said.reason,
+            ..order.into()
+        }),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    let changed = context.services.catalog.change(change).await;
+    changed.map_err(|refused| problem(refused, &Conditions::default()))?;
+    Ok(Json(RolloutStatus::new(
+        &find(context, &name)?,
+        None,
+        context.services.clock.wall(),
+    )))
+}
+
+fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
+    let found = read(context, |catalog| catalog.rollout(name));
+    found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))
+}
+
+async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
+    let stored = read(context, |catalog| catalog.get(Kind::Rollout, name).cloned());
+    if let Some(stored) = stored
+        && !is_visible(&context.services, scope, (Kind::Rollout, name), &stored).await?
+    {
+        return Err(Problem::not_found("rollout", name.as_str()));
+    }
+    find(context, name)
+}
+
+fn sight(principal: &Principal) -> Reach {
+    principal.rights.reach(Area::Devices, access::Verb::Read)
+}
+
+/// How many devices the targets of a rollout are now; `None` while not all owners answer.
+pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
+    let (services, selector) = (&context.services, rollout.selector.as_ref());
+    let mut count = 0;
+    if let Some(selector) = selector {
+        let counted = services
+            .devices
+            .tally(Filter::default().among(selector), None)
+            .await
+            .ok()?;
+        count = counted.missing.is_empty().then_some(counted.tally.count)?;
+    }
+    let named: Vec<_> = rollout
+        .definition
+        .targets
+        .devices
+        .iter()
+        .filter_map(ClientId::as_device)
+        .collect();
+    for some in named.chunks(AT_ONCE) {
+        let asked: Vec<_> = some
+            .iter()
+            .map(|device| services.devices.get(device))
+            .collect();
+        let found = try_join_all(asked).await.ok()?.into_iter().flatten();
+        count += found
+            .filter(|one| selector.is_none_or(|query| !query.matches(one)))
+            .count() as u64;
+    }
+    Some(count)
+}

@@ -1,0 +1,278 @@
+//! Rollouts, commands and their executions.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use umbel_core::{
+    execution::{self, Status},
+    rollout::{Observed, Outcome, Rollout, Step, next_step},
+    time::Timestamp,
+};
+use umbel_services::time::Moment;
+use utoipa::ToSchema;
+
+/// One action applied to many devices in stages. The manual describes the fields of each part.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "describes what core checks")]
+pub(crate) struct RolloutSpec {
+    /// A free-text description.
+    #[schema(required = false, min_length = 1, max_length = 4096)]
+    description: String,
+    /// The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later.
+    #[schema(value_type = Object, example = json!({"query": "type:camera"}))]
+    targets: Value,
+    /// The action: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate` or `edit`.
+    #[schema(value_type = Object, example = json!({"command": {"name": "reboot"}}))]
+    action: Value,
+    /// The stages. Each has a `size`, and a `gate` that is checked before it starts.
+    #[schema(required = false, value_type = Vec<Object>, max_items = 20, example = json!([{"size": 10}, {"size": "100%"}]))]
+    stages: Value,
+    /// The rate limit, such as `{"per_minute": 6000}`, optionally with `exponential`. Or `unlimited`.
+    #[schema(required = false)]
+    rate: Value,
+    /// Abort rules, each with `threshold`, `min_finished` and `failure`.
+    #[schema(required = false, value_type = Vec<Object>, max_items = 10)]
+    abort: Value,
+    /// Maximum time for a device to finish after it starts.
+    #[schema(required = false, example = "10m")]
+    timeout: String,
+    /// Maximum time for a device to start.
+    #[schema(required = false, example = "1d")]
+    expires: String,
+    /// Number of retries of a job or command: one number, or one each for `failed` and `timed_out`.
+    #[schema(required = false)]
+    retries: Value,
+    /// The schedule: `start`, `end`, `at_end`, `windows` and `time_zone`.
+    #[schema(required = false, value_type = Object)]
+    schedule: Value,
+    /// Whether the rollout waits for a manual start.
+    #[schema(required = false, default = false)]
+    draft: bool,
+    /// Free-form data for tools.
+    #[schema(required = false, value_type = Object)]
+    annotations: Value,
+}
+
+/// A stored command. Umbel sends its payload when a command has this name and no payload of its own.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "describes what core checks")]
+pub(crate) struct CommandSpec {
+    /// A free-text description.
+    #[schema(required = false, min_length = 1, max_length = 4096)]
+    description: String,
+    /// The payload as JSON.
+    #[schema(required = false)]
+    payload: Value,
+    /// A binary payload in Base64, instead of `payload`.
+    #[schema(required = false)]
+    payload_base64: String,
+    /// The media type of the payload.
+    #[schema(required = false, max_length = 128)]
+    content_type: String,
+    /// Whether the command can no longer be sent.
+    #[schema(required = false, default = false)]
+    deprecated: bool,
+    /// Free-form data for tools.
+    #[schema(required = false, value_type = Object)]
+    annotations: Value,
+}
+
+/// The progress of a rollout.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RolloutStatus {
+    /// The name.
+    name: String,
+    /// The type of action: the key in the rollout's `action`.
+    action: &'static str,
+    /// `draft`, `scheduled`, `running`, `paused`, `aborting`, `aborted`, `rolling_back`, `rolled_back` or `done`.
+    state: &'static str,
+    /// The result of a rollout that is `done`: `succeeded`, `partial` (some executions were canceled), `failed` (on at least one
+    /// device) or `no_devices` (it reached no device). If `counts` is omitted, this field is `no_devices` or omitted too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<&'static str>,
+    /// Why the rollout entered this state or stage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+    /// What the rollout is waiting for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<String>,
+    /// Number of stages that have started.
+    stage: usize,
+    /// Total number of stages.
+    stages: usize,
+    /// Execution counts by status. Omitted in the response to an action such as pause, while a shard owner is unreachable, and
+    /// for callers with a device scope.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counts: Option<BTreeMap<String, u64>>,
+    /// The most recent changes of state and stage, oldest first.
+    history: Vec<RolloutTransition>,
+}
+
+/// A change of state or stage.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RolloutTransition {
+    /// The timestamp.
+    at: Moment,
+    /// Who requested the change. `$umbel` is the cluster itself.
+    by: String,
+    /// The state after the change.
+    state: &'static str,
+    /// The stage after the change.
+    stage: usize,
+    /// The reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+impl RolloutStatus {
+    pub(crate) fn new(rollout: &Rollout, observed: Option<Observed>, now: Timestamp) -> Self {
+        let status = &rollout.status;
+        let history = status.history.iter().map(|one| RolloutTransition {
+            at: one.at.into(),
+            by: one.by.clone(),
+            state: one.state.as_str(),
+            stage: one.stage,
+            reason: one.reason.clone(),
+        });
+        let count = |observed: Observed| {
+            Status::ALL.map(|one| (one.as_str().to_owned(), observed.counts.get(one)))
+        };
+        Self {
+            name: rollout.name.to_string(),
+            action: rollout.definition.action.word(),
+            state: status.state.as_str(),
+            outcome: rollout
+                .outcome(observed.map(|observed| observed.counts))
+                .map(Outcome::as_str),
+            reason: status.cause().and_then(|cause| cause.reason.clone()),
+            waits_for: match observed.map(|observed| next_step(rollout, &observed, now)) {
+                Some(Step::Wait(what)) => Some(what),
+                _ => None,
+            },
+            stage: status.stage,
+            stages: rollout.definition.stages.len(),
+            counts: observed.map(|observed| count(observed).into()),
+            history: history.collect(),
+        }
+    }
+}
+
+/// Options for an action on a rollout.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RolloutOrder {
+    /// The reason, for the rollout's history. The history keeps 256 characters.
+    pub(crate) reason: Option<String>,
+    /// For `abort`: also cancel executions in progress.
+    #[serde(default)]
+    pub(crate) force: bool,
+    /// With `resume`: cancels the released executions whose device is offline or has never connected. The rollout may be running.
+    #[serde(default)]
+    pub(crate) skip_absent: bool,
+}
+
+/// A command to one device.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewCommand {
+    /// The command name.
+    #[schema(example = "reboot")]
+    pub(crate) name: String,
+    /// The payload. Default: the payload of the catalog command with this name, or else `{"command": NAME}`. For a device with a
+    /// profile: the parameters of the profile's command.
+    #[expect(
+        dead_code,
+        reason = "read by itself, so that its numbers keep every digit"
+    )]
+    payload: Option<Value>,
+    /// The execution ID and idempotency key. Umbel does not resend the same command with the same ID.
+    #[schema(pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_-]{0,63}$")]
+    pub(crate) id: Option<String>,
+    /// Maximum time for the device to start.
+    #[schema(default = "1h")]
+    pub(crate) expires: Option<String>,
+    /// Maximum time for the device to finish after it starts.
+    #[schema(default = "1h")]
+    pub(crate) timeout: Option<String>,
+    /// Whether to send the command only after the device's earlier commands have finished.
+    #[serde(default)]
+    pub(crate) serial: bool,
+}
+
+/// One run of a rollout action or a command on one device.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Execution {
+    /// The device ID.
+    device: String,
+    /// The rollout, if the execution belongs to one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollout: Option<String>,
+    /// For a command to a single device: the command ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    /// For a command to a single device: the command name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
+    /// `waiting`, `queued`, `sent`, `in_progress`, `succeeded`, `failed`, `rejected`, `timed_out`, `expired`, `canceled`,
+    /// `skipped`, `reverting` or `reverted`.
+    status: &'static str,
+    /// Why the execution failed or was skipped. Kept after a rollback.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+    /// The device's `reasonCode`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<String>,
+    /// The device's `statusDetails`. For a profile command: its `topic`, and the response that it `awaits`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    details: BTreeMap<String, String>,
+    /// The device's `result`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<Value>,
+    /// Number of times that the execution was queued.
+    attempts: u64,
+    /// When the execution was last queued.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queued_at: Option<Moment>,
+    /// When the device started the execution.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started_at: Option<Moment>,
+    /// When the execution expires or times out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadline: Option<Moment>,
+    /// When the execution last changed.
+    updated_at: Moment,
+}
+
+impl From<execution::Execution> for Execution {
+    fn from(one: execution::Execution) -> Self {
+        Self {
+            device: one.key.device.to_string(),
+            rollout: one.key.rollout().map(|_| one.name.to_string()),
+            id: one.invocation().map(|_| one.name.to_string()),
+            command: one.invocation().map(|sent| sent.command.name.to_string()),
+            status: one.status.as_str(),
+            reason: one.reason,
+            code: one.code,
+            details: one.details,
+            result: one.result.and_then(|text| serde_json::from_str(&text).ok()),
+            attempts: one.number,
+            queued_at: (one.number > 0).then(|| one.queued_at.into()),
+            started_at: one.started_at.map(Into::into),
+            deadline: one.deadline.map(Into::into),
+            updated_at: one.updated_at.into(),
+        }
+    }
+}
+
+/// A page of executions. With a filter, a page can be short or empty and still have a `next` cursor.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Executions {
+    /// The executions.
+    pub(crate) items: Vec<Execution>,
+    /// The cursor of the next page. Omitted on the last page. The `Link` header has the full URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) next: Option<String>,
+}

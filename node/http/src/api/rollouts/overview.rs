@@ -1,0 +1,98 @@
+//! How far all rollouts are, with one question to each node.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use axum::{Extension, Json, extract::State};
+use parking_lot::Mutex;
+use serde::Serialize;
+use umbel_core::{
+    access::Reach,
+    catalog::Kind,
+    rollout::{Rollout, Rollouts},
+};
+use umbel_services::access::{Principal, Scope, visibility};
+use utoipa::ToSchema;
+
+use super::{model::RolloutStatus, sight};
+use crate::{
+    api::{
+        Context,
+        catalog::read,
+        input::{Parameters, page_size},
+        openapi::problems::Always,
+    },
+    problem::Problem,
+};
+
+/// All rollouts. Each is read from its spec only when it has changed: there may be 2,000.
+pub(crate) type Parsed = Mutex<Rollouts>;
+
+/// Rollout filters.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Which {
+    /// Whether to include rollouts that are done, aborted or rolled back.
+    #[param(required = false, default = false)]
+    ended: bool,
+    /// Maximum number of rollouts to return.
+    #[param(value_type = u16, minimum = 1, maximum = 1000, default = 100, required = false)]
+    limit: Option<String>,
+}
+
+/// A list of rollout statuses.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RolloutStatuses {
+    /// Unfinished rollouts first, then sorted by last change, newest first.
+    items: Vec<RolloutStatus>,
+    /// The total number of rollouts, including those beyond the limit.
+    count: usize,
+}
+
+/// List the statuses of rollouts.
+///
+/// By default, the list has only unfinished rollouts.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/rollout-status",
+    permission = Scoped(Catalog(Kind::Rollout), Read),
+    operation_id = "listRolloutStatuses",
+    tag = "rollouts",
+    params(Which),
+    responses((status = 200, description = "The statuses", body = RolloutStatuses), Always)
+)]
+pub(super) async fn statuses(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    parameters: Parameters,
+) -> Result<Json<RolloutStatuses>, Problem> {
+    let query: Which = parameters.parse()?;
+    let (with_ended, limit) = (query.ended, page_size(query.limit.as_deref())?);
+    let mut rollouts = current(&context);
+    let hidden = visibility::hidden(&context.services, &scope, Kind::Rollout).await?;
+    rollouts.retain(|rollout| !hidden.contains(&rollout.name));
+    rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
+    rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
+    let shown: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
+    let mut progress = Vec::new();
+    if let (Reach::Everything, Ok(executions)) =
+        (sight(&principal), context.services.fleet.executions())
+        && !shown.is_empty()
+    {
+        progress = executions.progress(&shown).await.unwrap_or_default();
+    }
+    let now = context.services.clock.shared();
+    let items = shown.iter().enumerate().map(|(at, rollout)| {
+        RolloutStatus::new(rollout, progress.get(at).map(|one| one.observed), now)
+    });
+    Ok(Json(RolloutStatuses {
+        items: items.collect(),
+        count: rollouts.len(),
+    }))
+}
+
+fn current(context: &Context) -> Vec<Arc<Rollout>> {
+    let mut parsed = context.rollouts.lock();
+    *parsed = read(context, |catalog| parsed.next(catalog, 0));
+    parsed.iter().cloned().collect()
+}

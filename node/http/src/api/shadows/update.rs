@@ -1,0 +1,56 @@
+//! Builds and validates the state of a shadow update.
+
+use umbel_core::json::{Json as Value, Members};
+
+use crate::api::body;
+
+/// The sections of an update that turns `current` into `wanted`.
+pub(super) fn replacement(current: Option<&Members>, wanted: &Members) -> Members {
+    let mut state = wanted.clone();
+    let nothing = Members::default();
+    for name in ["desired", "reported"] {
+        let old = current.and_then(|current| current.get(name)?.members());
+        let old = old.unwrap_or(&nothing);
+        let section = match state.remove(name) {
+            None | Some(Value::Null) if old.is_empty() => continue,
+            None | Some(Value::Null) => Value::Null,
+            Some(Value::Object(new)) => Value::Object(Members::replacing(old, &new)),
+            // Not a section: the shadow service says so in its own words.
+            Some(other) => other,
+        };
+        state.insert(name, section);
+    }
+    state
+}
+
+/// Where the first member stands that no shadow can hold: beside the sections, not an object in place of one, or a null
+/// inside an array.
+pub(super) fn misplaced(state: &Members) -> Option<String> {
+    fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
+        let below = |part: &str, value, is_inside| {
+            let pointer = format!("{pointer}/{}", body::escaped(part));
+            null_in_array(value, &pointer, is_inside)
+        };
+        match value {
+            Value::Null if is_inside => Some(pointer.to_owned()),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => None,
+            Value::Array(items) => (0..)
+                .zip(items)
+                .find_map(|(at, item): (usize, _)| below(&at.to_string(), item, true)),
+            Value::Object(members) => members
+                .iter()
+                .find_map(|(name, value)| below(name, value, is_inside)),
+        }
+    }
+
+    state.iter().find_map(|(name, section)| {
+        let pointer = format!("#/{}", body::escaped(name));
+        let is_section = matches!(name.as_ref(), "desired" | "reported")
+            && matches!(section, Value::Object(_) | Value::Null);
+        if is_section {
+            null_in_array(section, &pointer, false)
+        } else {
+            Some(pointer)
+        }
+    })
+}

@@ -1,0 +1,198 @@
+//! How sinks are doing, and their dead letters. Sinks are made, changed and deleted as every resource of the catalog is.
+
+pub(super) mod model;
+
+use axum::{Extension, Json, extract::State};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    catalog::{Kind, Name},
+    sink::{self, Status},
+};
+use umbel_services::{
+    access::{Principal, Scope},
+    sinks::{Gathered, SinkService},
+};
+
+use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
+use super::{
+    Context,
+    catalog::{ResourcePath, model::AnyResource, read},
+    input::{Parameters, Segments, page_size},
+    openapi::problems::OnOne,
+    routes::{Route, routes},
+};
+use crate::problem::{Kind as Trouble, Problem};
+
+const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![list, delete, retry, test]
+}
+
+/// Says of sinks how they are doing.
+pub(super) async fn add_status(
+    context: &Context,
+    scope: &Scope,
+    kind: Kind,
+    resources: &mut [AnyResource],
+) {
+    // The counts and errors are about all devices.
+    let is_asked = kind == Kind::Sink && scope.is_whole() && !resources.is_empty();
+    if !is_asked {
+        return;
+    }
+    let Gathered { mut found, missing } = context.services.sinks.statuses().await;
+    for resource in resources {
+        let status = Name::parse(&resource.name).ok();
+        let status = status.and_then(|name| found.remove(&name));
+        let status = status.unwrap_or_else(|| Status {
+            state: sink::State::Starting,
+            ..Status::default()
+        });
+        resource.status = Some(SinkStatus::new(status, &missing));
+    }
+}
+
+/// The result of a connection test.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+struct SinkTest {
+    /// Whether the test succeeded.
+    ok: bool,
+    /// What the test verified, or why it failed.
+    detail: String,
+    /// The node that ran the test.
+    node: u64,
+}
+
+/// Test the connection of a sink.
+///
+/// The responding node connects and logs in, even if the sink is paused. A webhook receives one event of the type `umbel.test.v1`.
+/// Other destinations receive no data.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/sinks/{name}/test",
+    permission = Scoped(Catalog(Kind::Sink), Write),
+    audit = ("sink", "test"),
+    operation_id = "testSink",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "The result", body = SinkTest), OnOne)
+)]
+async fn test(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<SinkTest>, Problem> {
+    let (node, result) = sinks(&context, &name)?.test(name).await;
+    Ok(Json(SinkTest {
+        ok: result.is_ok(),
+        detail: result.unwrap_or_else(|why| why),
+        node: node.0,
+    }))
+}
+
+/// The size of the list.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Limit {
+    /// Maximum number of dead letters to return.
+    #[param(value_type = usize, required = false, minimum = 1, maximum = 1000)]
+    limit: Option<String>,
+}
+
+/// List the oldest dead letters of a sink.
+///
+/// A dead letter is a record that the destination rejected.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/sinks/{name}/dead-letters",
+    permission = Scoped(Catalog(Kind::Sink), Read),
+    operation_id = "listDeadLetters",
+    tag = "catalog",
+    params(ResourcePath, Limit),
+    responses((status = 200, description = "The dead letters", body = DeadLetters), OnOne)
+)]
+async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+    parameters: Parameters,
+) -> Result<Json<DeadLetters>, Problem> {
+    let sees = |area| principal.rights.reach(area, Verb::Read) == Reach::Everything;
+    if ![Area::Devices, Area::Shadows, Area::Clients]
+        .into_iter()
+        .all(sees)
+    {
+        let detail = "dead letters can concern any device: you need permission to read all devices, shadows and clients";
+        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
+    }
+    let query: Limit = parameters.parse()?;
+    let limit = page_size(query.limit.as_deref())?;
+    let mut all = sinks(&context, &name)?.dead_letters(name, limit).await;
+    if !sees(Area::Events) {
+        // Any record can hold a device event, and a server's error can quote the record.
+        for letter in &mut all.found {
+            letter.payload.clear();
+            HIDDEN_REASON.clone_into(&mut letter.reason);
+        }
+    }
+    Ok(Json(DeadLetters {
+        items: all.found.into_iter().map(Into::into).collect(),
+        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+    }))
+}
+
+/// Retry all dead letters of a sink.
+///
+/// They are queued behind the records that are already waiting.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/sinks/{name}/dead-letters/retry",
+    permission = Scoped(Catalog(Kind::Sink), Write),
+    audit = ("sink", "retry"),
+    operation_id = "retryDeadLetters",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "The number of requeued records", body = DeadLetterCount), OnOne)
+)]
+async fn retry(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    Ok(counted(
+        &sinks(&context, &name)?.retry_dead_letters(name).await,
+    ))
+}
+
+/// Delete all dead letters of a sink.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/sinks/{name}/dead-letters",
+    permission = Scoped(Catalog(Kind::Sink), Delete),
+    audit = ("sink", "purge"),
+    operation_id = "deleteDeadLetters",
+    tag = "catalog",
+    params(ResourcePath),
+    responses((status = 200, description = "The number of deleted records", body = DeadLetterCount), OnOne)
+)]
+async fn delete(
+    State(context): State<Context>,
+    Segments(ResourcePath { name }): Segments<ResourcePath>,
+) -> Result<Json<DeadLetterCount>, Problem> {
+    Ok(counted(
+        &sinks(&context, &name)?.delete_dead_letters(name).await,
+    ))
+}
+
+/// Who to ask about a sink, if there is one of this name.
+fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Problem> {
+    let is_there = read(context, |catalog| catalog.get(Kind::Sink, name).is_some());
+    let sinks = is_there.then_some(&context.services.sinks);
+    sinks.ok_or_else(|| Problem::not_found("sink", name.as_str()))
+}
+
+fn counted(all: &Gathered<u64>) -> Json<DeadLetterCount> {
+    Json(DeadLetterCount {
+        count: all.found,
+        missing_nodes: all.missing.iter().map(|node| node.0).collect(),
+    })
+}

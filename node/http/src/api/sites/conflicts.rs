@@ -1,0 +1,180 @@
+//! The conflict log of a site. Both ends have the same.
+
+use axum::{Extension, extract::State, response::Response};
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog,
+    ids::DeviceId,
+    site_sync::{Conflict, Item, Side},
+};
+use umbel_services::{
+    access::{Principal, Scope},
+    time::Moment,
+};
+use utoipa::ToSchema;
+
+use super::site_links;
+use crate::{
+    api::{
+        Context,
+        input::{Paging, Parameters, Segments, SitePath},
+        openapi::problems::OnOne,
+    },
+    problem::{Kind, Problem},
+};
+
+/// Conflict filters.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Whose {
+    /// Only conflicts of this device.
+    #[param(pattern = "^[a-zA-Z0-9:_-]{1,128}$")]
+    device: Option<String>,
+}
+
+/// A sync conflict: an acknowledged write that was discarded, and the write that won.
+#[derive(Serialize, ToSchema)]
+struct SiteConflict {
+    /// When the conflict was detected.
+    at: Moment,
+    /// `device`, `shadow`, `presence`, `certificate`, `ban`, `enrollment` or `resource`.
+    kind: &'static str,
+    device: Option<String>,
+    /// The shadow name, the certificate ID, `LIST/ID` for an enrollment, or `KIND/NAME` for a resource.
+    name: Option<String>,
+    /// A JSON pointer to the conflicting field. Empty for the whole object.
+    member: String,
+    /// `later`, `shape`, `too-large`, `refused`, `moved`, `name-taken`, `revoked` or `cloud-owns`.
+    reason: &'static str,
+    /// A human-readable explanation of which write won and why.
+    explanation: String,
+    kept: SiteWrite,
+    lost: SiteWrite,
+}
+
+/// One of the two writes in a conflict.
+#[derive(Serialize, ToSchema)]
+struct SiteWrite {
+    /// Where the write was made: `site` or `cloud`.
+    end: &'static str,
+    /// The time of the write, by the clock of that side.
+    at: Moment,
+    /// The written value. Null for a deletion. For an enrollment, only a fingerprint.
+    #[schema(value_type = Option<Value>)]
+    value: Option<Box<RawValue>>,
+}
+
+/// A page of conflicts, newest first.
+#[derive(Serialize, ToSchema)]
+struct SiteConflicts {
+    items: Vec<SiteConflict>,
+    /// The cursor of the next page. Omitted on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+impl From<Side> for SiteWrite {
+    fn from(side: Side) -> Self {
+        // The other end wrote the text.
+        let json = |text: String| {
+            serde_json::from_str(&text)
+                .or_else(|_no_json| to_raw_value(&text))
+                .ok()
+        };
+        Self {
+            end: side.end.as_str(),
+            at: side.at.into(),
+            value: side.value.and_then(json),
+        }
+    }
+}
+
+impl From<Conflict> for SiteConflict {
+    fn from(conflict: Conflict) -> Self {
+        let (kind, name) = match &conflict.item {
+            Item::Device(_) => ("device", None),
+            Item::Shadow(_, kind) => ("shadow", Some(kind.name().unwrap_or("$classic").to_owned())),
+            Item::Presence(_) => ("presence", None),
+            Item::Certificate(_, id) => ("certificate", Some(id.to_string())),
+            Item::Ban(_) => ("ban", None),
+            Item::Entry(list, id) => ("enrollment", Some(format!("{list}/{id}"))),
+            Item::Resource(kind, name) => ("resource", Some(format!("{kind}/{name}"))),
+        };
+        Self {
+            at: conflict.at.into(),
+            kind,
+            device: conflict.item.device().map(ToString::to_string),
+            name,
+            explanation: conflict.explanation(),
+            member: conflict.clash.member,
+            reason: conflict.clash.why.as_str(),
+            kept: conflict.clash.kept.into(),
+            lost: conflict.clash.lost.into(),
+        }
+    }
+}
+
+/// The right that shows an item.
+fn area(item: &Item) -> Area {
+    match item {
+        Item::Device(_) | Item::Presence(_) => Area::Devices,
+        Item::Shadow(..) => Area::Shadows,
+        Item::Certificate(..) | Item::Ban(_) => Area::Certificates,
+        Item::Entry(..) => Area::Enrollments,
+        Item::Resource(kind, _) => catalog::Kind::parse(kind).map_or(Area::Cluster, Area::Catalog),
+    }
+}
+
+/// List the sync conflicts of a site.
+///
+/// Shows which writes were discarded, and why, when both sides changed the same data. Conflicts remain after the link is deleted.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/sites/{name}/conflicts",
+    permission = Scoped(Shadows, Read),
+    operation_id = "listSiteConflicts",
+    tag = "sites",
+    params(SitePath, Whose, Paging),
+    responses((status = 200, description = "A page of results", body = SiteConflicts), OnOne)
+)]
+pub(super) async fn list(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    scope: Scope,
+    Segments(SitePath { name }): Segments<SitePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    // As for a write: the right has to be for all devices that the site could have.
+    if !scope.0.has_site(Verb::Write, &name) {
+        let detail = "to access the conflicts of a site, your device scope must include all devices of that site";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let query: Whose = parameters.parse()?;
+    let device = query.device.as_deref().map(DeviceId::parse).transpose();
+    let device =
+        device.map_err(|why| Problem::invalid("query:device", "invalid", why.to_string()))?;
+    let (after, limit) = (
+        parameters.after(|key| Some(key.to_owned()))?,
+        parameters.limit()?,
+    );
+    let page = site_links(&context)?
+        .store()?
+        .conflicts(&name, device, after, limit)
+        .await?;
+    let is_shown = |one: &Conflict| {
+        principal
+            .rights
+            .reach(area(&one.item), Verb::Read)
+            .has_site(Verb::Write, &name)
+    };
+    let items = page
+        .conflicts
+        .into_values()
+        .filter(is_shown)
+        .map(Into::into)
+        .collect();
+    Ok(parameters.page(page.next.as_deref(), |next| SiteConflicts { items, next }))
+}

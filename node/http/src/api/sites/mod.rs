@@ -1,0 +1,86 @@
+//! Sites that run a cluster of their own: their links ([`links`]), what was lost in a merge ([`conflicts`]), and the door at which
+//! they call.
+
+mod conflicts;
+mod links;
+pub(super) mod zones;
+
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, header},
+    routing::post,
+};
+use bytes::Bytes;
+use umbel_services::{
+    certificates::Refused,
+    sites::{LinkError, SiteService, exchange_path},
+};
+
+use super::{
+    Context,
+    input::{Segments, SitePath},
+    routes::{Route, routes},
+};
+use crate::problem::{Kind, Problem};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![
+        links::list,
+        links::join,
+        links::get,
+        links::set,
+        links::unlink,
+        links::invite,
+        links::sync,
+        conflicts::list,
+        zones::list
+    ]
+}
+
+/// Not behind the guard and not described: only a site's own secret opens it, and what it carries is no JSON.
+pub(super) fn exchange() -> Router<Context> {
+    Router::new().route(&exchange_path("{name}"), post(answer))
+}
+
+async fn answer(
+    State(context): State<Context>,
+    Segments(SitePath { name }): Segments<SitePath>,
+    headers: HeaderMap,
+    call: Bytes,
+) -> Result<Vec<u8>, Problem> {
+    let shown = headers
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    let secret = shown.and_then(|shown| shown.strip_prefix("Bearer "));
+    let secret = secret.ok_or(LinkError::Stranger(
+        "only a linked site can call this endpoint",
+    ))?;
+    context.gatekeeper.confirm().await?;
+    let mut stop = context.stop.clone();
+    tokio::select! {
+        answer = site_links(&context)?.answer(&name, secret, &call) => Ok(answer?),
+        // A live site would hold up the end of this node, and each call may be repeated.
+        Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
+    }
+}
+
+fn site_links(context: &Context) -> Result<&SiteService, Problem> {
+    let links = Some(context.services.sites.as_ref()).filter(|links| links.store().is_ok());
+    let detail = "linking sites requires release 0.2 or later on every node";
+    links.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
+}
+
+impl From<LinkError> for Problem {
+    fn from(error: LinkError) -> Self {
+        match error {
+            LinkError::Owner(why) => why.into(),
+            LinkError::Catalog(why) => Refused::List(why).into(),
+            LinkError::Certificate(why) => why.into(),
+            LinkError::NotLinked(_) => Self::new(Kind::NotFound).with_detail(error.to_string()),
+            LinkError::Stranger(why) => Self::new(Kind::Unauthorized).with_detail(why),
+            LinkError::Invalid(pointer, why) => Self::invalid(pointer, "invalid", why),
+            LinkError::Conflict(why) => Self::new(Kind::Conflict).with_detail(why),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The zones of a site, with the numbers of their devices.
+
+use std::collections::BTreeMap;
+
+use axum::{Extension, Json, extract::State};
+use serde::{Deserialize, Serialize};
+use umbel_actors::{Filter, Refused};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog::{Kind, Name},
+    device::Presence,
+};
+use umbel_services::access::Scope;
+use utoipa::ToSchema;
+
+use crate::{
+    api::{
+        Context,
+        input::{Segments, SitePath},
+        openapi::problems::OnOne,
+    },
+    auth::Asker,
+    problem::Problem,
+};
+
+/// A zone, such as a room, hall or yard.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+struct ZoneCount {
+    name: String,
+    /// The floors of the zone, as the site defines them.
+    floors: Vec<serde_json::Value>,
+    /// False if devices refer to the zone but the site does not define it.
+    defined: bool,
+    device_count: u64,
+    /// Number of online devices in the zone.
+    online: u64,
+}
+
+/// The zones of a site.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ZoneCounts {
+    /// The zones, sorted by name.
+    items: Vec<ZoneCount>,
+    /// Total number of devices at the site.
+    device_count: u64,
+    /// Number of devices without a zone.
+    without: u64,
+}
+
+#[derive(Deserialize)]
+struct Site {
+    #[serde(default)]
+    zones: Vec<ZoneCount>,
+}
+
+/// List the zones of a site with their device counts.
+///
+/// Includes the zones that the site defines and the zones that its devices refer to.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/sites/{name}/zones",
+    permission = Scoped(Catalog(Kind::Site), Read),
+    operation_id = "listZones",
+    tag = "devices",
+    params(SitePath),
+    responses((status = 200, description = "The zones", body = ZoneCounts), OnOne)
+)]
+pub(crate) async fn list(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+    Segments(SitePath { name }): Segments<SitePath>,
+) -> Result<Json<ZoneCounts>, Problem> {
+    let mut site: Option<Site> = None;
+    context.services.catalog.read(|catalog| {
+        let found = Name::parse(&name)
+            .ok()
+            .and_then(|name| catalog.get(Kind::Site, &name));
+        site = found.and_then(|site| serde_json::from_str(&site.spec).ok());
+    });
+    let scope = Scope(asker.reach(Area::Devices, Verb::Read)?);
+    let count = |presences| {
+        let filter = Filter {
+            site: Some(name.clone()),
+            presences,
+            ..Filter::default()
+        };
+        context
+            .services
+            .devices
+            .tally(scope.narrow(filter), Some("zone".to_owned()))
+    };
+    let (all, online) = (
+        count(Vec::new()).await?,
+        count(vec![Presence::Online]).await?,
+    );
+    if !(all.missing.is_empty() && online.missing.is_empty()) {
+        return Err(Refused::Unavailable.into());
+    }
+    if site.is_none() && all.tally.count == 0 {
+        return Err(Problem::not_found("site", &name));
+    }
+    let defined = site.into_iter().flat_map(|site| site.zones);
+    let mut zones: BTreeMap<_, _> = defined
+        .map(|zone| {
+            (
+                zone.name.clone(),
+                ZoneCount {
+                    defined: true,
+                    ..zone
+                },
+            )
+        })
+        .collect();
+    for (name, devices) in all.tally.values {
+        let zone = zones.entry(name.clone()).or_default();
+        zone.online = online.tally.values.get(&name).copied().unwrap_or_default();
+        zone.device_count = devices;
+        zone.name = name;
+    }
+    Ok(Json(ZoneCounts {
+        items: zones.into_values().collect(),
+        device_count: all.tally.count,
+        without: all.tally.without,
+    }))
+}

@@ -1,0 +1,227 @@
+//! The way in and out, and who somebody is.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use umbel_core::catalog::{Conditions, Kind as Resource, Name};
+use umbel_services::{
+    access::{Principal, Proof},
+    users::{Denied, Login, NewSession, PasswordChange, Secret},
+};
+use utoipa::ToSchema;
+
+use super::model::Me;
+use crate::{
+    api::{
+        Context, body, catalog,
+        openapi::problems::{Always, OnLogin, OnWrite},
+    },
+    auth::{Asker, Cookie},
+    limits::AGENT_CHARS_MAX,
+    problem::{Kind, Problem},
+    server::Origin,
+};
+
+/// Login credentials.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Credentials {
+    /// The user name.
+    #[schema(example = "anna")]
+    name: String,
+    /// The password.
+    #[schema(format = Password)]
+    password: String,
+}
+
+/// A password change.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Passwords {
+    /// The current password.
+    #[schema(format = Password)]
+    present: String,
+    /// The new password.
+    #[schema(format = Password)]
+    next: String,
+}
+
+/// Log in with a password.
+///
+/// Starts a session and sets its cookie, which authenticates later requests. A request that changes something must also send
+/// `csrf` in the `X-CSRF-Token` header. After failed attempts, the account and the client address must wait, longer each time.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/login",
+    permission = Public,
+    audit = ("session", "create"),
+    operation_id = "login",
+    tag = "people",
+    security(()),
+    request_body = Credentials,
+    responses(
+        (status = 200, description = "Logged in", body = Me,
+            headers(("Set-Cookie" = String, description = "The session cookie `__Host-umbel`"))),
+        OnLogin
+    )
+)]
+pub(crate) async fn login(
+    State(context): State<Context>,
+    Extension(Origin(address)): Extension<Origin>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let Credentials { name, password } = body::shape(&headers, &body)?;
+    let login = Login {
+        name: name.clone(),
+        password: Secret::new(password),
+        address,
+        agent: agent(&headers),
+    };
+    let new = match context.gatekeeper.login(login).await {
+        Ok(new) => new,
+        Err(denied) => {
+            let mut response = Problem::from(denied).into_response();
+            response.extensions_mut().extend(claimed(&context, &name));
+            return Ok(response);
+        },
+    };
+    Ok(come_in(&context, &new, Json(Me::of_session(&new.session))))
+}
+
+/// The answer that gives somebody their session. The audit log knows them from it.
+pub(crate) fn come_in(context: &Context, new: &NewSession, answer: impl IntoResponse) -> Response {
+    let mut response = answer.into_response();
+    let cookie = Cookie::set(new, context.services.clock.wall());
+    let cookie = cookie.map(|cookie| (header::SET_COOKIE, cookie));
+    response.headers_mut().extend(cookie);
+    let principal = new.session.principal.clone();
+    response.extensions_mut().insert(principal);
+    response
+}
+
+/// Whom the audit log names for a try that failed. A name that nobody has may be a password that was typed into the wrong
+/// field, and is not kept.
+fn claimed(context: &Context, name: &str) -> Extensions {
+    let mut is_known = false;
+    if let Ok(name) = Name::parse(name) {
+        context.services.catalog.read(|catalog| {
+            is_known = catalog.get(Resource::User, &name).is_some();
+        });
+    }
+    let mut claimed = Extensions::new();
+    if is_known {
+        claimed.insert(Principal::claimed(name));
+    }
+    claimed
+}
+
+/// What a client calls itself, short enough for a list.
+pub(crate) fn agent(headers: &HeaderMap) -> Option<String> {
+    let agent = headers.get(header::USER_AGENT)?.to_str().ok()?;
+    Some(agent.chars().take(AGENT_CHARS_MAX).collect())
+}
+
+/// Log out.
+///
+/// Ends the session of this request. Other credentials, such as API tokens, remain valid.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/logout",
+    permission = Authenticated,
+    audit = ("session", "delete"),
+    operation_id = "logout",
+    tag = "people",
+    responses((status = 204, description = "The session has ended on all nodes"), OnLogin)
+)]
+pub(crate) async fn logout(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+) -> Result<(StatusCode, [(HeaderName, HeaderValue); 1]), Problem> {
+    if let Proof::Session(id) = &asker.principal.by {
+        context.gatekeeper.end_session(id).await?;
+    }
+    let cookie = [(header::SET_COOKIE, Cookie::forget())];
+    Ok((StatusCode::NO_CONTENT, cookie))
+}
+
+/// Get the caller's identity, authentication method and permissions.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/me",
+    permission = Authenticated,
+    diagnostic,
+    operation_id = "getMe",
+    tag = "people",
+    responses((status = 200, description = "The caller", body = Me), Always)
+)]
+pub(crate) async fn me(
+    State(context): State<Context>,
+    Extension(asker): Extension<Asker>,
+) -> Json<Me> {
+    let mut me = Me::new(&asker.principal, asker.csrf.as_deref(), asker.ends_at);
+    if asker.principal.by == Proof::Local {
+        let file = context.gatekeeper.key_file();
+        me.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
+    }
+    Json(me)
+}
+
+/// Change your password.
+///
+/// Ends your other sessions.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/me/password",
+    permission = Authenticated,
+    audit = ("password", "change"),
+    operation_id = "changePassword",
+    tag = "people",
+    request_body = Passwords,
+    responses((status = 204, description = "The password was changed"), OnWrite)
+)]
+pub(crate) async fn change_password(
+    State(context): State<Context>,
+    Extension(Origin(address)): Extension<Origin>,
+    Extension(asker): Extension<Asker>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<StatusCode, Problem> {
+    let Passwords { present, next } = body::shape(&headers, &body)?;
+    if !matches!(asker.principal.by, Proof::Session(_)) {
+        let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
+        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    }
+    let change = PasswordChange {
+        principal: asker.principal,
+        present: Secret::new(present),
+        next: Secret::new(next),
+        address,
+    };
+    context.gatekeeper.change_password(change).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+impl From<Denied> for Problem {
+    fn from(denied: Denied) -> Self {
+        let detail = denied.to_string();
+        match denied {
+            Denied::Unproven(_) => Self::new(Kind::Unauthorized).with_detail(detail),
+            Denied::Wait(left) => Self::new(Kind::TooManyRequests)
+                .with_detail(detail)
+                .retry_after(left),
+            Denied::Unwelcome { .. } => Self::new(Kind::Forbidden).with_detail(detail),
+            Denied::Provider(_) => Self::new(Kind::IdentityProvider).with_detail(detail),
+            Denied::NoProvider => Self::new(Kind::NotFound).with_detail(detail),
+            Denied::Invalid(fault) => {
+                Self::invalid(format!("#{}", fault.pointer), "invalid", fault.detail)
+            },
+            Denied::Undecided(refused) => catalog::problem(refused, &Conditions::default()),
+        }
+    }
+}

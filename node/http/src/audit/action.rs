@@ -1,0 +1,211 @@
+//! What a request is about, from its method and route.
+
+use axum::{
+    extract::{RawPathParams, Request},
+    http::{Method, StatusCode, header},
+    response::Response,
+};
+use umbel_core::{audit::Entry, catalog::Kind, ids::DeviceId};
+use umbel_services::certificates::Door;
+
+use super::{About, Change};
+use crate::server::policy::{AuditRule, RoutePolicy};
+
+/// Something that somebody wants done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Act {
+    verb: &'static str,
+    kind: &'static str,
+    name: Option<String>,
+    device: Option<String>,
+    /// Nothing is to be changed.
+    pub(super) is_trial: bool,
+    /// Where a device asks for its certificate, if that is what this is.
+    pub(super) door: Option<Door>,
+}
+
+impl Act {
+    /// What a request wants done; `None` if it only looks.
+    pub(super) fn of(request: &Request, segments: &RawPathParams) -> Option<Self> {
+        let rule = request.extensions().get::<RoutePolicy>()?.audit?;
+        let segments: Vec<_> = segments.iter().collect();
+        let query = request.uri().query().unwrap_or_default();
+        Self::of_route(request.method(), rule, &segments, query)
+    }
+
+    fn of_route(
+        method: &Method,
+        rule: AuditRule,
+        segments: &[(&str, &str)],
+        query: &str,
+    ) -> Option<Self> {
+        let (kind, verb, door) = match rule {
+            _ if method == Method::HEAD => return None,
+            AuditRule::Action { kind, verb } => (kind, verb, None),
+            AuditRule::ByMethod { kind } => (kind, verb_of(method)?, None),
+            AuditRule::Provisioning(door) => ("device", door.verb(), Some(door)),
+        };
+        let text = |(_, value): &(&str, &str)| (*value).to_owned();
+        // Sessions of people and certificates have ids, too.
+        let is_of_device = !["session", "certificate", "attachment"].contains(&kind);
+        let id = segments
+            .iter()
+            .find(|(name, _)| *name == "id" && is_of_device);
+        let device = id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text);
+        // A version is part of its policy or template.
+        let named = segments.iter().find(|(name, _)| *name == "name");
+        let name = match segments {
+            _ if door.is_some() => device.clone(),
+            [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
+            _ => named.or_else(|| segments.last()).map(text),
+        };
+        Some(Self {
+            verb,
+            kind,
+            door,
+            name,
+            device,
+            is_trial: door.is_none()
+                && form_urlencoded::parse(query.as_bytes())
+                    .any(|(name, value)| name == "dry_run" && value == "true"),
+        })
+    }
+
+    /// The resource of the catalog that this is about, if it is about one; `made` is the name of a new one.
+    pub(super) fn resource<'a>(&'a self, made: Option<&'a str>) -> Option<(Kind, &'a str)> {
+        let name = self.name.as_deref().or(made)?;
+        let kind = Kind::parse(self.kind)?;
+        (!self.is_trial).then_some((kind, name))
+    }
+
+    /// The entry of this act, once it is answered.
+    pub(super) fn entry(&self, asked: Entry, status: StatusCode, answer: &Response) -> Entry {
+        let difference = match answer.extensions().get::<Change>() {
+            Some(Change::Made(difference)) => difference.clone(),
+            Some(Change::Nothing) | None => umbel_core::audit::Difference::default(),
+        };
+        let verb = match status {
+            StatusCode::CREATED if self.verb == "change" => "create",
+            _ => self.verb,
+        };
+        let about = answer.extensions().get::<About>();
+        let about = about.map(|About(device)| device.as_str().to_owned());
+        let entry = Entry {
+            verb: verb.to_owned(),
+            kind: self.kind.to_owned(),
+            name: self.name.clone().or_else(|| made(answer)),
+            device: about.or_else(|| self.device.clone()),
+            status: status.as_u16(),
+            before: difference.before,
+            after: difference.after,
+            ..asked
+        };
+        entry.bounded()
+    }
+}
+
+/// The name of what was made: a request names it in its body, and the answer says where it is.
+pub(super) fn made(answer: &Response) -> Option<String> {
+    let place = answer.headers().get(header::LOCATION)?.to_str().ok()?;
+    let (_, name) = place.rsplit_once('/')?;
+    Some(name.to_owned())
+}
+
+fn verb_of(method: &Method) -> Option<&'static str> {
+    match method.as_str() {
+        "GET" | "HEAD" | "OPTIONS" => None,
+        "POST" => Some("create"),
+        "DELETE" => Some("delete"),
+        _ => Some("change"),
+    }
+}
+
+/// The word for one thing, as entries have it.
+pub(crate) fn singular(word: &str) -> String {
+    let kind = Kind::parse(word).map(Kind::singular);
+    let one = kind.or_else(|| word.strip_suffix('s'));
+    one.unwrap_or(word).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn act(method: &str, path: &str, segments: &[(&str, &str)], query: &str) -> Option<String> {
+        let method = Method::from_bytes(method.as_bytes()).expect("a method");
+        let route = crate::api::table()
+            .into_iter()
+            .find(|route| route.method == method && route.path == path);
+        let act = Act::of_route(&method, route.unwrap().policy.audit?, segments, query)?;
+        let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let trial = if act.is_trial { " (trial)" } else { "" };
+        let (name, device) = (text(act.name), text(act.device));
+        Some(format!("{} {} {name} {device}{trial}", act.verb, act.kind))
+    }
+
+    #[test]
+    fn an_entry_says_in_words_what_a_route_does() {
+        let id = ("id", "lamp");
+        for (method, path, segments, said) in [
+            (
+                "PATCH",
+                "/api/v1/devices/{id}",
+                vec![id],
+                "change device lamp lamp",
+            ),
+            (
+                "DELETE",
+                "/api/v1/devices/{id}/shadows/{name}",
+                vec![id, ("name", "$classic")],
+                "delete shadow $classic lamp",
+            ),
+            (
+                "DELETE",
+                "/api/v1/clients/{id}",
+                vec![("id", "app/1")],
+                "disconnect client app/1 -",
+            ),
+            ("POST", "/api/v1/policies", vec![], "create policy - -"),
+            (
+                "PUT",
+                "/api/v1/sites/{name}",
+                vec![("name", "hq")],
+                "change site hq -",
+            ),
+            (
+                "POST",
+                "/api/v1/cluster/nodes/{node}/drain",
+                vec![("node", "2")],
+                "drain node 2 -",
+            ),
+            (
+                "POST",
+                "/api/v1/certificates/{id}/revoke",
+                vec![("id", "ab")],
+                "revoke certificate ab -",
+            ),
+            (
+                "POST",
+                "/api/v1/devices/{id}/certificates/revoke",
+                vec![id],
+                "revoke device lamp lamp",
+            ),
+            (
+                "GET",
+                "/api/v1/cluster/backup",
+                vec![],
+                "backup cluster - -",
+            ),
+        ] {
+            assert_eq!(act(method, path, &segments, "").as_deref(), Some(said));
+        }
+        assert_eq!(act("GET", "/api/v1/devices/{id}", &[id], ""), None);
+        let trial = act(
+            "DELETE",
+            "/api/v1/sites/{name}",
+            &[("name", "hq")],
+            "a=b&dry_run=true",
+        );
+        assert_eq!(trial.as_deref(), Some("delete site hq - (trial)"));
+    }
+}

@@ -1,0 +1,143 @@
+//! `RegisterCACertificate`: an authority of somebody else, whose devices are registered from now on.
+
+use axum::{
+    Extension,
+    http::{HeaderValue, header},
+    response::Response,
+};
+use bytes::Bytes;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_core::catalog::{Name, Verb as Becomes};
+use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
+use umbel_services::{access::Scope, json::both};
+
+use super::cas::{Registration, is_known, registration_code, whole};
+use crate::aws::{
+    call::Call,
+    catalog::AUTHORITIES,
+    error::{AwsError, Exception},
+    input::Parameters,
+    routes::{Route, routes},
+    tags::{Tag, store},
+    wire::{answer, shape},
+};
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        POST "/cacertificate" => register,
+            Scoped(Catalog(Kind::Authority), Write), ("authority", "create");
+    }
+}
+
+/// What `RegisterCACertificate` says.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Brought {
+    ca_certificate: String,
+    verification_certificate: Option<String>,
+    registration_config: Option<Registration>,
+    certificate_mode: Option<String>,
+    tags: Vec<Tag>,
+}
+
+/// `RegisterCACertificate`. In the catalog it is called as its certificate is.
+async fn register(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let brought: Brought = shape(&body)?;
+    let tags = store::checked(&brought.tags)?;
+    let pem = brought.ca_certificate;
+    let unfit = |why: String| {
+        let why = format!("caCertificate: {why}");
+        AwsError::new(Exception::CertificateValidation, why)
+    };
+    let now = call.services.clock.wall();
+    check_authority(&pem, now).map_err(|why| unfit(why.to_string()))?;
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
+    let certificate = certificate.map_err(|_foreign| unfit("it cannot be read".to_owned()))?;
+    let id = certificate_id(&certificate);
+    let (name, arn) = (id.to_string(), call.arn("cacert", &id.to_string()));
+    let is_trusted = call.services.issuer.authorities().contains(&certificate);
+    if is_trusted || is_known(&call, id) {
+        let why = "The CA certificate is already registered";
+        return Err(AwsError::exists(why, name, arn));
+    }
+    let is_sni_only = is_sni_only(brought.certificate_mode.as_deref())?;
+    let proof = brought.verification_certificate;
+    check_proof(&call, &certificate, proof.as_deref(), is_sni_only).await?;
+    let registers = parameters.flag("allowAutoRegistration")?;
+    let registration = brought.registration_config.unwrap_or_default();
+    let said = json!({
+        "certificate": pem,
+        "newcomers": if registers { "register" } else { "refuse" },
+        "inactive": !parameters.flag("setAsActive")?,
+        "sni_only": is_sni_only,
+        "description": Some(subject(&certificate)).filter(|name| !name.trim().is_empty()),
+    });
+    let spec = both(Value::Object(registration.said(&call)?), said).to_string();
+    let called = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
+    AUTHORITIES
+        .change(&call, &called, Becomes::Create(spec), None)
+        .await?;
+    store::set(&call, AUTHORITIES, &called, tags).await?;
+    let mut made = answer(json!({ "certificateArn": arn, "certificateId": name }));
+    // The audit log finds what was made by it.
+    if let Ok(place) = HeaderValue::try_from(format!("/cacertificate/{name}")) {
+        made.headers_mut().insert(header::LOCATION, place);
+    }
+    Ok(made)
+}
+
+fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
+    match mode {
+        None | Some("DEFAULT") => Ok(false),
+        Some("SNI_ONLY") => Ok(true),
+        Some(_) => {
+            let why = "certificateMode must be DEFAULT or SNI_ONLY";
+            Err(AwsError::invalid(why))
+        },
+    }
+}
+
+/// In the mode `SNI_ONLY` nobody has to show that they have the key of an authority.
+async fn check_proof(
+    call: &Call,
+    authority: &CertificateDer<'_>,
+    proof: Option<&str>,
+    is_sni_only: bool,
+) -> Result<(), AwsError> {
+    let why = match (proof, is_sni_only) {
+        (Some(proof), false) => return verify(call, authority, proof).await,
+        (None, true) => return Ok(()),
+        (Some(_), true) => "verificationCertificate is not allowed in the mode SNI_ONLY",
+        (None, false) => {
+            "verificationCertificate is missing: send a certificate that the CA signed, with the registration code as its common name"
+        },
+    };
+    Err(AwsError::invalid(why))
+}
+
+/// Whether whoever brings an authority has its key.
+async fn verify(call: &Call, authority: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
+    let wrong = |why: &str| {
+        let why = format!("verificationCertificate: {why}");
+        AwsError::new(Exception::RegistrationCodeValidation, why)
+    };
+    let proof = CertificateDer::from_pem_slice(proof.as_bytes());
+    let proof = proof.map_err(|_foreign| wrong("it is not a certificate in PEM format"))?;
+    let bearer = Bearer::of(&proof).map_err(|error| wrong(&error.to_string()))?;
+    if !has_signed(authority, &proof) {
+        return Err(wrong("the CA did not sign it"));
+    }
+    if bearer.common_name != registration_code(call).await? {
+        let why = "its common name is not the registration code: get the code with `aws iot get-registration-code`";
+        return Err(wrong(why));
+    }
+    Ok(())
+}

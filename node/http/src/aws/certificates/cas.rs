@@ -1,0 +1,360 @@
+//! Authorities whose devices are registered: resources of the catalog, which `umbel ctl get authorities` shows, too.
+//!
+//! One that was brought by these calls says `newcomers: register`, or `refuse`. Those that admit whomever they signed are shown
+//! here, and changed with our own tools: AWS has no word for them.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use umbel_core::{
+    catalog::{Authority, Name, Newcomers, Recipe, Resource, Verb as Becomes},
+    certificate::{CertificateId, Filter, Status},
+    time::Timestamp,
+};
+use umbel_pki::{Period, certificate_id};
+use umbel_services::{access::Scope, json::both};
+
+use super::refused as certificate_refused;
+use crate::{
+    audit,
+    aws::{
+        call::Call,
+        catalog::{AUTHORITIES, TEMPLATES},
+        error::{AwsError, Exception},
+        input::{Parameters, Segment},
+        pagination::Marked,
+        routes::{Route, routes},
+        wire::{answer, shape},
+    },
+};
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/registrationcode" => code, Scoped(Catalog(Kind::Authority), Write);
+        DELETE "/registrationcode" => keep_code,
+            Scoped(Catalog(Kind::Authority), Write), ("registrationcode", "delete");
+        GET "/cacertificate/{authority}" => describe, Scoped(Catalog(Kind::Authority), Read);
+        PUT "/cacertificate/{authority}" => update,
+            Scoped(Catalog(Kind::Authority), Write), ("authority", "change");
+        DELETE "/cacertificate/{authority}" => delete,
+            Scoped(Catalog(Kind::Authority), Delete), ("authority", "delete");
+        GET "/cacertificates" => list, Scoped(Catalog(Kind::Authority), Read);
+        GET "/certificates-by-ca/{authority}" => signed, Scoped(Certificates, Read);
+    }
+}
+
+/// An authority of the catalog.
+struct Known {
+    name: Name,
+    resource: Arc<Resource>,
+    authority: Authority,
+    certificate: CertificateDer<'static>,
+    id: CertificateId,
+}
+
+impl Known {
+    const fn status(&self) -> &'static str {
+        if self.authority.first_connect.is_inactive {
+            "INACTIVE"
+        } else {
+            "ACTIVE"
+        }
+    }
+
+    fn made_at(&self, call: &Call) -> Timestamp {
+        AUTHORITIES.made_at(call, &self.name, &self.resource)
+    }
+
+    fn shown(&self, call: &Call) -> Value {
+        let id = self.id.to_string();
+        json!({
+            "certificateArn": call.arn("cacert", &id),
+            "certificateId": id,
+            "status": self.status(),
+            "creationDate": self.made_at(call).seconds(),
+        })
+    }
+}
+
+/// What becomes of newcomers, as `registrationConfig` says it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Registration {
+    template_name: Option<String>,
+    template_body: Option<String>,
+    role_arn: Option<String>,
+}
+
+/// Members of an authority.
+pub(crate) type Members = Map<String, Value>;
+
+impl Registration {
+    /// The members of an authority that say the same.
+    pub(crate) fn said(self, call: &Call) -> Result<Members, AwsError> {
+        let template = match (self.template_name, self.template_body) {
+            (Some(_), Some(_)) => {
+                let why = "registrationConfig must have either templateName or templateBody";
+                return Err(AwsError::invalid(why));
+            },
+            (Some(name), None) => Some(TEMPLATES.known(call, &name)?.0.into()),
+            (None, body) => body,
+        };
+        let said = [("template", template), ("role_arn", self.role_arn)];
+        let said = said.into_iter();
+        let said = said.filter_map(|(member, value)| Some((member.to_owned(), value?.into())));
+        Ok(said.collect())
+    }
+}
+
+/// `GetRegistrationCode`.
+async fn code(call: Call, Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let code = registration_code(&call).await?;
+    Ok(answer(json!({ "registrationCode": code })))
+}
+
+/// `DeleteRegistrationCode`. The code is the cluster's, and stays.
+async fn keep_code(Extension(scope): Extension<Scope>) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    Ok((Extension(audit::Change::Nothing), answer(json!({}))).into_response())
+}
+
+/// `DescribeCACertificate`.
+async fn describe(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let one = known(&call, &id)?;
+    let said: Value = serde_json::from_str(&one.resource.spec).unwrap_or_default();
+    let is_sni_only = said.get("sni_only") == Some(&Value::Bool(true));
+    let first = &one.authority.first_connect;
+    let (name, body) = match &first.recipe {
+        Some(Recipe::Named(name)) => (Some(name.as_str()), None),
+        Some(Recipe::Document(body)) => (None, Some(body)),
+        None => (None, None),
+    };
+    let role = said.get("role_arn");
+    let registration = (first.recipe.is_some() || role.is_some())
+        .then(|| json!({ "templateName": name, "templateBody": body, "roleArn": role }));
+    let validity = Period::of(&one.certificate).ok();
+    let validity = validity
+        .map(|period| json!({ "notBefore": period.not_before, "notAfter": period.not_after }));
+    let more = json!({
+        "certificatePem": one.authority.certificate,
+        // Whoever is admitted without a word is registered, too.
+        "autoRegistrationStatus": if first.newcomers == Newcomers::Refuse { "DISABLE" } else { "ENABLE" },
+        "lastModifiedDate": one.resource.changed_at.seconds(),
+        "customerVersion": one.resource.revision,
+        "certificateMode": if is_sni_only { "SNI_ONLY" } else { "DEFAULT" },
+        "validity": validity,
+    });
+    let shown = both(one.shown(&call), more);
+    Ok(answer(
+        json!({ "certificateDescription": shown, "registrationConfig": registration }),
+    ))
+}
+
+/// `ListCACertificates`.
+async fn list(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let marked = Marked::read(&parameters)?;
+    let wanted = parameters.get("templateName");
+    let mut all = all(&call);
+    all.retain(|one| {
+        let recipe = &one.authority.first_connect.recipe;
+        let named = match recipe {
+            Some(Recipe::Named(name)) => Some(name.as_str()),
+            Some(Recipe::Document(_)) | None => None,
+        };
+        wanted.is_none() || wanted == named
+    });
+    let (all, next) = marked.page(all, |one| one.id, |one| one.made_at(&call));
+    let shown = all.iter().map(|one| one.shown(&call));
+    let shown: Vec<_> = shown.collect();
+    Ok(answer(json!({ "certificates": shown, "nextMarker": next })))
+}
+
+/// `ListCertificatesByCA`.
+async fn signed(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let filter = Filter {
+        issuer: Some(id_of(&id)?),
+        ..Filter::default()
+    };
+    super::listed(&call, &scope, &parameters, filter).await
+}
+
+/// What `UpdateCACertificate` says beside its parameters.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Update {
+    registration_config: Option<Registration>,
+    remove_auto_registration: bool,
+}
+
+/// `UpdateCACertificate`. Whoever is on record goes on, whatever becomes of the authority.
+async fn update(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+    parameters: Parameters,
+    body: Bytes,
+) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let one = known(&call, &id)?;
+    let update: Update = shape(&body)?;
+    let mut patch = update.registration_config.unwrap_or_default().said(&call)?;
+    let mut say = |member: &str, value| drop(patch.insert(member.to_owned(), value));
+    match parameters.get("newStatus") {
+        None => {},
+        Some("ACTIVE") => say("inactive", Value::Null),
+        Some("INACTIVE") => say("inactive", true.into()),
+        Some(_) => return Err(AwsError::invalid("newStatus must be ACTIVE or INACTIVE")),
+    }
+    match parameters.get("newAutoRegistrationStatus") {
+        None => {},
+        Some("ENABLE") => say("newcomers", "register".into()),
+        Some("DISABLE") => say("newcomers", "refuse".into()),
+        Some(_) => {
+            let why = "newAutoRegistrationStatus must be ENABLE or DISABLE";
+            return Err(AwsError::invalid(why));
+        },
+    }
+    if update.remove_auto_registration {
+        say("newcomers", "refuse".into());
+        say("template", Value::Null);
+        say("role_arn", Value::Null);
+    }
+    only_registered(&one)?;
+    let verb = Becomes::Merge(Value::Object(patch).to_string());
+    AUTHORITIES.change(&call, &one.name, verb, None).await?;
+    Ok(answer(json!({})))
+}
+
+/// `DeleteCACertificate`. With it all that it signed is worth nothing here, so none of that may be active any more.
+async fn delete(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    Segment(id): Segment,
+) -> Result<Response, AwsError> {
+    whole(&scope)?;
+    let one = known(&call, &id)?;
+    only_registered(&one)?;
+    let state = |why: &str| Err(AwsError::new(Exception::CertificateState, why));
+    if !one.authority.first_connect.is_inactive {
+        return state("The CA certificate is active: make it INACTIVE before you delete it");
+    }
+    if has_active(&call, one.id).await? {
+        return state(
+            "Active certificates of devices are signed by this CA, and no device could connect with them any more: make them INACTIVE before you delete it",
+        );
+    }
+    AUTHORITIES
+        .change(&call, &one.name, Becomes::Delete, None)
+        .await?;
+    crate::aws::tags::store::set(&call, AUTHORITIES, &one.name, Map::new()).await?;
+    Ok(answer(json!({})))
+}
+
+async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError> {
+    let filter = Filter {
+        issuer: Some(issuer),
+        statuses: vec![Status::Active],
+        ..Filter::default()
+    };
+    let mut after = None;
+    loop {
+        let page = call.services.certificates.list(filter.clone(), after, 1);
+        let page = page.await.map_err(certificate_refused)?;
+        if !page.certificates.is_empty() {
+            return Ok(true);
+        }
+        match page.next {
+            Some(next) => after = Some(next),
+            None => return Ok(false),
+        }
+    }
+}
+
+/// Devices of the others come in without a record: what AWS's words mean for theirs would lock these out.
+fn only_registered(one: &Known) -> Result<(), AwsError> {
+    if one.authority.first_connect.needs_record() {
+        return Ok(());
+    }
+    let name = &one.name;
+    Err(AwsError::invalid(format!(
+        "devices of the CA `{name}` need no registration, and would be locked out: change the \
+         CA with `umbel ctl`, where you can set `newcomers: register`"
+    )))
+}
+
+/// What whoever brings an authority has it sign.
+pub(crate) async fn registration_code(call: &Call) -> Result<String, AwsError> {
+    let signers = &call.services.issuer;
+    let code = signers.registration_code().await;
+    code.map_err(|error| AwsError::new(Exception::ServiceUnavailable, error.to_string()))
+}
+
+/// Authorities are for those whose rights are for all devices.
+pub(crate) fn whole(scope: &Scope) -> Result<(), AwsError> {
+    if scope.is_whole() {
+        return Ok(());
+    }
+    let why = "a CA can sign for any device: use credentials without a device scope";
+    Err(AwsError::new(Exception::Forbidden, why))
+}
+
+fn all(call: &Call) -> Vec<Known> {
+    let all = AUTHORITIES.all(call);
+    let read = |(name, resource): (Name, Arc<Resource>)| {
+        let authority = Authority::of(&resource)?;
+        let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
+        Some(Known {
+            id: certificate_id(&certificate),
+            name,
+            resource,
+            authority,
+            certificate,
+        })
+    };
+    all.into_iter().filter_map(read).collect()
+}
+
+pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
+    all(call).iter().any(|one| one.id == id)
+}
+
+fn known(call: &Call, id: &str) -> Result<Known, AwsError> {
+    let wanted = id_of(id)?;
+    let found = all(call).into_iter().find(|one| one.id == wanted);
+    found.ok_or_else(|| AwsError::not_found(format!("CA certificate {id} does not exist")))
+}
+
+/// The name in the catalog of the authority with this certificate ID.
+pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
+    known(call, id).map(|one| one.name)
+}
+
+fn id_of(id: &str) -> Result<CertificateId, AwsError> {
+    let read = id.parse();
+    read.map_err(|why: umbel_core::certificate::CertificateIdError| {
+        AwsError::invalid(why.to_string())
+    })
+}

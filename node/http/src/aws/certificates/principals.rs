@@ -1,0 +1,244 @@
+//! Whose a certificate is.
+//!
+//! A certificate belongs to one thing here, because its common name or its record says which device comes with it.
+
+use axum::{
+    Extension,
+    http::{HeaderMap, HeaderValue},
+    response::{IntoResponse, Response},
+};
+use serde_json::{Value, json};
+use umbel_core::{
+    access::{Area, Verb},
+    certificate::{Certificate, Filter},
+    ids::DeviceId,
+};
+use umbel_services::access::Scope;
+
+use super::{attached, known, reached, refused, said};
+use crate::{
+    audit::Change,
+    aws::{
+        call::Call,
+        error::AwsError,
+        input::{self, Parameters, Segment},
+        pagination::{after, limit},
+        routes::{Route, routes},
+        things,
+        wire::answer,
+    },
+    cursor,
+};
+
+const PRINCIPAL: &str = "x-amzn-principal";
+/// What AWS calls a certificate that belongs to one thing.
+const EXCLUSIVE: &str = "EXCLUSIVE_THING";
+
+pub(in crate::aws) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/things/{id}/principals" => of_thing, Scoped(Certificates, Read);
+        PUT "/things/{id}/principals" => attach, Scoped(Certificates, Write), ("device", "attach");
+        DELETE "/things/{id}/principals" => detach,
+            Scoped(Certificates, Write), ("device", "detach");
+        GET "/principals/things" => things_of, Scoped(Certificates, Read);
+        GET "/principals/things-v2" => things_of_v2, Scoped(Certificates, Read);
+        GET "/things/{id}/principals-v2" => of_thing_v2, Scoped(Certificates, Read);
+    }
+}
+
+/// `AttachThingPrincipal`. The same again changes nothing.
+async fn attach(
+    call: Call,
+    Segment(thing): Segment,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let (thing, one) = both(&call, &thing, &headers).await?;
+    match &one.device {
+        Some(device) if *device == thing => return Ok(done(Change::Nothing)),
+        Some(device) => {
+            let why = format!(
+                "The certificate belongs to {device}, and Umbel allows only one thing per certificate"
+            );
+            return Err(AwsError::invalid(why));
+        },
+        None => {},
+    }
+    call.grantor().assignment(&one, &thing).await?;
+    assign(&call, one, Some(thing)).await
+}
+
+/// `DetachThingPrincipal`. One that is not attached is detached already.
+async fn detach(
+    call: Call,
+    Segment(thing): Segment,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let (thing, one) = both(&call, &thing, &headers).await?;
+    if one.device.as_ref() != Some(&thing) {
+        return Ok(done(Change::Nothing));
+    }
+    if attached(&one).is_none() {
+        let why = "The certificate names this thing, so it cannot belong to another: make it INACTIVE instead";
+        return Err(AwsError::invalid(why));
+    }
+    assign(&call, one, None).await
+}
+
+/// `ListThingPrincipals`.
+async fn of_thing(
+    call: Call,
+    Segment(thing): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let (arns, next) = arns(&call, &thing, &parameters).await?;
+    Ok(answer(json!({ "principals": arns, "nextToken": next })))
+}
+
+/// `ListThingPrincipalsV2`.
+async fn of_thing_v2(
+    call: Call,
+    Segment(thing): Segment,
+    parameters: Parameters,
+) -> Result<Response, AwsError> {
+    let (arns, next) = arns(&call, &thing, &parameters).await?;
+    let all = with_type("principal", arns, &parameters)?;
+    Ok(answer(
+        json!({ "thingPrincipalObjects": all, "nextToken": next }),
+    ))
+}
+
+/// `ListPrincipalThingsV2`.
+async fn things_of_v2(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let one = principal(&call, &scope, &headers).await?;
+    let all = with_type("thingName", one.device.map(String::from), &parameters)?;
+    Ok(answer(json!({ "principalThingObjects": all })))
+}
+
+/// Attachments with their type, if that is the one asked for.
+fn with_type(
+    member: &str,
+    all: impl IntoIterator<Item = String>,
+    parameters: &Parameters,
+) -> Result<Vec<Value>, AwsError> {
+    let shown = |one| json!({ member: one, "thingPrincipalType": EXCLUSIVE });
+    match parameters.get("thingPrincipalType") {
+        None | Some(EXCLUSIVE) => Ok(all.into_iter().map(shown).collect()),
+        Some("NON_EXCLUSIVE_THING") => Ok(Vec::new()),
+        Some(_) => Err(AwsError::invalid(
+            "thingPrincipalType must be EXCLUSIVE_THING or NON_EXCLUSIVE_THING",
+        )),
+    }
+}
+
+/// A page of the certificates of a thing, and the `nextToken`.
+async fn arns(
+    call: &Call,
+    thing: &str,
+    parameters: &Parameters,
+) -> Result<(Vec<String>, Option<String>), AwsError> {
+    let scope = call.may(Verb::Read, Area::Certificates)?;
+    let thing = input::thing(thing)?;
+    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
+    let filter = Filter {
+        device: Some(thing),
+        ..Filter::default()
+    };
+    let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
+    let page = call.services.certificates.list(filter, after, limit);
+    let page = page.await.map_err(refused)?;
+    let found = reached(call, &scope, page.certificates).await;
+    let arns = found
+        .iter()
+        .map(|one| call.arn("cert", &one.id.to_string()));
+    let next = page.next.map(|next| cursor::encode(&next.to_string()));
+    Ok((arns.collect(), next))
+}
+
+/// `ListPrincipalThings`.
+async fn things_of(
+    call: Call,
+    Extension(scope): Extension<Scope>,
+    headers: HeaderMap,
+) -> Result<Response, AwsError> {
+    let one = principal(&call, &scope, &headers).await?;
+    let thing = one.device.as_ref().map(DeviceId::as_str);
+    Ok(answer(json!({ "things": Vec::from_iter(thing) })))
+}
+
+/// Whether somebody attached a certificate to a thing, which is then not deleted.
+pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, AwsError> {
+    let certificates = &call.services.certificates;
+    let mut after = None;
+    loop {
+        let filter = Filter {
+            device: Some(thing.clone()),
+            ..Filter::default()
+        };
+        let page = certificates
+            .list(filter, after, AT_ONCE)
+            .await
+            .map_err(refused)?;
+        if page.certificates.iter().any(|one| attached(one).is_some()) {
+            return Ok(true);
+        }
+        match page.next {
+            Some(next) => after = Some(next),
+            None => return Ok(false),
+        }
+    }
+}
+
+/// Certificates that are looked at together.
+const AT_ONCE: usize = 250;
+
+/// The thing of the path and the certificate of the header, both of which whoever asks may change.
+async fn both(
+    call: &Call,
+    thing: &str,
+    headers: &HeaderMap,
+) -> Result<(DeviceId, Certificate), AwsError> {
+    let scope = call.may(Verb::Write, Area::Certificates)?;
+    let thing = input::thing(thing)?;
+    things::found(call, &call.may(Verb::Read, Area::Devices)?, &thing).await?;
+    let one = principal(call, &scope, headers).await?;
+    Ok((thing, one))
+}
+
+async fn principal(
+    call: &Call,
+    scope: &Scope,
+    headers: &HeaderMap,
+) -> Result<Certificate, AwsError> {
+    let named = headers.get(PRINCIPAL).map(HeaderValue::to_str);
+    let Some(Ok(named)) = named else {
+        return Err(AwsError::invalid(format!(
+            "the header {PRINCIPAL} is missing"
+        )));
+    };
+    let Some((_, id)) = named.split_once(":cert/") else {
+        let why =
+            format!("{named} is not the ARN of a certificate: other principals are not supported");
+        return Err(AwsError::invalid(why));
+    };
+    known(call, scope, id).await
+}
+
+async fn assign(
+    call: &Call,
+    one: Certificate,
+    device: Option<DeviceId>,
+) -> Result<Response, AwsError> {
+    let before = said(&one);
+    let kept = call.services.certificates.assign(one, device).await;
+    let kept = kept.map_err(refused)?;
+    Ok(done(Change::replaced(Some(&before), &said(&kept))))
+}
+
+fn done(change: Change) -> Response {
+    (Extension(change), answer(json!({}))).into_response()
+}

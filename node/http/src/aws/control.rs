@@ -1,0 +1,83 @@
+//! The control plane of AWS `IoT`: what `boto3.client("iot")` and `aws iot …` call.
+//!
+//! Whoever asks signs with a token of the catalog and may do what that token may ([`call`]). Each call is a small handler over
+//! the registry of devices, their certificates and the catalog; rules that only AWS has stand beside the call that needs them.
+
+use std::sync::Arc;
+
+use axum::{Router, middleware};
+use tokio::sync::watch;
+use umbel_services::{Services, access::Rates, users::Gatekeeper};
+
+use super::{
+    call::{self, Door},
+    certificates, endpoint, event_configurations, groups, index, policies, provisioning, rollouts,
+    routes::{self, Route},
+    tags, thing_types, things,
+};
+use crate::{
+    audit::{self, Audit},
+    limits::Limits,
+    server::policy::PolicyTable,
+};
+
+/// What the control plane needs beside the services.
+pub struct Control {
+    /// Who knows the tokens that sign.
+    pub gatekeeper: Arc<dyn Gatekeeper>,
+    /// How often each caller may ask in a minute.
+    pub requests_per_minute: u32,
+    /// Becomes true when the server stops.
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Control {
+    pub(super) fn router(
+        self,
+        services: Arc<Services>,
+        limits: &Limits,
+        policies: &mut PolicyTable,
+    ) -> Router {
+        let audit = Audit::start(Arc::clone(&services), limits, self.stop);
+        let door = Arc::new(Door {
+            gatekeeper: self.gatekeeper,
+            rates: Rates::new(self.requests_per_minute),
+            services,
+        });
+        routes::router(table(), policies)
+            .route_layer(middleware::from_fn(call::authorize))
+            .route_layer(middleware::from_fn_with_state(audit, audit::record))
+            .route_layer(middleware::from_fn_with_state(door, call::recognise))
+    }
+}
+
+/// Lists the calls of all features.
+pub(super) fn table() -> Vec<Route> {
+    let features = [
+        certificates::routes(),
+        certificates::ca_registration::routes(),
+        certificates::cas::routes(),
+        certificates::principals::routes(),
+        endpoint::routes(),
+        event_configurations::routes(),
+        groups::routes(),
+        groups::members::routes(),
+        index::routes(),
+        index::aggregations::routes(),
+        policies::routes(),
+        policies::targets::routes(),
+        policies::versions::routes(),
+        provisioning::routes(),
+        provisioning::claim::routes(),
+        provisioning::register::routes(),
+        provisioning::versions::routes(),
+        rollouts::command_executions::routes(),
+        rollouts::commands::routes(),
+        rollouts::job_executions::routes(),
+        rollouts::jobs::routes(),
+        tags::routes(),
+        thing_types::routes(),
+        things::routes(),
+    ];
+    features.into_iter().flatten().collect()
+}

@@ -1,0 +1,18 @@
+//! Names of resources, as AWS has them.
+
+use super::error::AwsError;
+
+/// The name of something that a call names so, or by its ARN.
+pub(super) fn name_of(
+    kind: &str,
+    name: Option<&str>,
+    arn: Option<&str>,
+) -> Result<String, AwsError> {
+    let named = match (name, arn) {
+        (Some(name), _) => Some(name),
+        (None, Some(arn)) => arn.split_once(&format!(":{kind}/")).map(|(_, name)| name),
+        (None, None) => None,
+    };
+    let named = named.map(str::to_owned);
+    named.ok_or_else(|| AwsError::invalid(format!("the name or the ARN of a {kind} is required")))
+}

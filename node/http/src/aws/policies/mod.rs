@@ -1,0 +1,148 @@
+//! Policies: those of the catalog. Their [versions](self::versions) and the certificates that
+//! [have them](self::targets) are beside this.
+
+pub(super) mod targets;
+pub(super) mod versions;
+
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+use umbel_core::{
+    catalog::{self, Conditions, Name, Rejected, Version, Versions},
+    json::{self, Json},
+};
+use umbel_services::{catalog::Refused, certificates::policies};
+
+use super::{
+    call::Call,
+    catalog::POLICIES,
+    certificates::refused,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    pagination::Marked,
+    routes::{Route, routes},
+    tags::{Tag, store},
+    wire::{answer, shape},
+};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/policies" => list, Scoped(Catalog(Kind::Policy), Read);
+        GET "/policies/{name}" => get, Scoped(Catalog(Kind::Policy), Read);
+        POST "/policies/{name}" => create,
+            Scoped(Catalog(Kind::Policy), Write), ("policy", "create");
+        DELETE "/policies/{name}" => delete,
+            Scoped(Catalog(Kind::Policy), Delete), ("policy", "delete");
+    }
+}
+
+/// What `CreatePolicy` and `CreatePolicyVersion` say.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Wanted {
+    pub(super) policy_document: String,
+    tags: Vec<Tag>,
+}
+
+/// `CreatePolicy`.
+async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Response, AwsError> {
+    let wanted: Wanted = shape(&body)?;
+    let name = name(&text)?;
+    let tags = store::checked(&wanted.tags)?;
+    let document = wanted.policy_document;
+    let create = catalog::Verb::Create(document.clone());
+    POLICIES.change(&call, &name, create, None).await?;
+    store::set(&call, POLICIES, &name, tags).await?;
+    Ok(answer(json!({
+        "policyName": text,
+        "policyArn": POLICIES.arn(&call, &name),
+        "policyDocument": document,
+        "policyVersionId": "1",
+    })))
+}
+
+/// `GetPolicy`.
+async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
+    let (revision, versions) = found(&call, &name(&text)?)?;
+    let holds = versions.all.get(&versions.default);
+    Ok(answer(json!({
+        "policyName": text,
+        "policyArn": call.arn("policy", &text),
+        "policyDocument": holds.map(document),
+        "defaultVersionId": versions.default.to_string(),
+        "creationDate": versions.created_at.seconds(),
+        "lastModifiedDate": holds.map(|holds| holds.made_at.seconds()),
+        "generationId": revision.to_string(),
+    })))
+}
+
+/// `ListPolicies`.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let names = POLICIES.all(&call).into_iter().map(|(name, _)| name);
+    listed(&call, &parameters, names.collect())
+}
+
+/// `DeletePolicy`. One that a certificate has stays, and so does one with other versions.
+async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
+    let name = name(&text)?;
+    let (_, versions) = found(&call, &name)?;
+    let conflict = |why: String| AwsError::new(Exception::DeleteConflict, why);
+    if versions.all.len() > 1 {
+        let why = "Cannot delete the policy because it has one or more policy versions attached to it: delete those that are not the default first";
+        return Err(conflict(why.to_owned()));
+    }
+    let by = call.principal.name.as_ref();
+    let gone = policies::delete(&call.services, &name, Conditions::default(), by).await;
+    let holder = gone.map_err(|why| {
+        use umbel_services::certificates::Refused::List;
+        if matches!(why, List(Refused::Rejected(Rejected::InUse { .. }))) {
+            return conflict(why.to_string());
+        }
+        refused(why)
+    })?;
+    if let Some(holder) = holder {
+        let holder = call.arn("cert", &holder.to_string());
+        let why = format!(
+            "The policy cannot be deleted as the policy is attached to one or more principals (name={text}): {holder}"
+        );
+        return Err(conflict(why));
+    }
+    store::set(&call, POLICIES, &name, serde_json::Map::new()).await?;
+    Ok(answer(json!({})))
+}
+
+/// The name of a policy.
+pub(super) fn name(text: &str) -> Result<Name, AwsError> {
+    Name::parse(text).map_err(|error| AwsError::invalid(format!("policyName: {error}")))
+}
+
+/// A policy and its revision.
+pub(super) fn found(call: &Call, name: &Name) -> Result<(u64, Versions), AwsError> {
+    let found = policies::versions(&call.services, name);
+    found.ok_or_else(|| AwsError::not_found(format!("Policy not found (name={name})")))
+}
+
+/// The document of a version, as text.
+pub(super) fn document(version: &Version) -> String {
+    let mut text = String::new();
+    json::write_value(&mut text, &Json::Object(version.document.clone()));
+    text
+}
+
+/// A page of these policies.
+pub(super) fn listed(
+    call: &Call,
+    parameters: &Parameters,
+    names: Vec<Name>,
+) -> Result<Response, AwsError> {
+    let made_at = |name: &Name| {
+        found(call, name)
+            .map(|(_, one)| one.created_at)
+            .unwrap_or_default()
+    };
+    let (names, next) = Marked::read(parameters)?.page(names, Name::clone, made_at);
+    let shown = |name: &Name| json!({ "policyName": name, "policyArn": POLICIES.arn(call, name) });
+    let shown: Vec<_> = names.iter().map(shown).collect();
+    Ok(answer(json!({ "policies": shown, "nextMarker": next })))
+}

@@ -1,0 +1,277 @@
+//! Provisioning templates: resources of the catalog, by which new devices get their identity.
+//!
+//! A body is judged when it comes and not when the first device asks by it. Its versions stand in the resource.
+
+pub(super) mod claim;
+pub(super) mod register;
+pub(super) mod versions;
+
+use std::sync::Arc;
+
+use axum::{
+    http::header,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_core::{
+    catalog::{self, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
+    json::{Json, Members, write_value},
+};
+use umbel_services::{catalog::Refused, certificates::Unsigned, json::both};
+
+use super::{
+    call::Call,
+    catalog::TEMPLATES,
+    error::{AwsError, Exception},
+    input::{Parameters, Segment},
+    routes::{Route, routes},
+    tags::{Tag, store},
+    wire::{answer, shape},
+};
+
+/// How often a change begins anew after somebody else was faster.
+const ATTEMPTS: usize = 3;
+/// The only form in which hooks are asked.
+const PAYLOAD_VERSION: &str = "2020-04-01";
+const FLEET: &str = "FLEET_PROVISIONING";
+const FIRST_CONNECT: &str = "JITP";
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/provisioning-templates" => list, Scoped(Catalog(Kind::Template), Read);
+        POST "/provisioning-templates" => create,
+            Scoped(Catalog(Kind::Template), Write), ("template", "create");
+        GET "/provisioning-templates/{name}" => describe, Scoped(Catalog(Kind::Template), Read);
+        PATCH "/provisioning-templates/{name}" => update,
+            Scoped(Catalog(Kind::Template), Write), ("template", "change");
+        DELETE "/provisioning-templates/{name}" => delete,
+            Scoped(Catalog(Kind::Template), Delete), ("template", "delete");
+    }
+}
+
+/// What `CreateProvisioningTemplate` and `UpdateProvisioningTemplate` say.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Said {
+    template_name: String,
+    template_body: String,
+    description: Option<String>,
+    enabled: Option<bool>,
+    default_version_id: Option<u64>,
+    provisioning_role_arn: Option<String>,
+    pre_provisioning_hook: Option<Hook>,
+    remove_pre_provisioning_hook: bool,
+    r#type: Option<String>,
+    tags: Vec<Tag>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Hook {
+    payload_version: Option<String>,
+    target_arn: String,
+}
+
+impl Said {
+    /// Has a spec say so.
+    fn write(&self, spec: &mut Members) -> Result<(), AwsError> {
+        let texts = [
+            ("description", &self.description),
+            ("role_arn", &self.provisioning_role_arn),
+        ];
+        for (member, text) in texts {
+            match text.as_deref() {
+                Some("") => drop(spec.remove(member)),
+                Some(text) => spec.insert(member, Json::Text(text.into())),
+                None => {},
+            }
+        }
+        if let Some(enabled) = self.enabled {
+            spec.insert("enabled", Json::Bool(enabled));
+        }
+        if let Some(hook) = &self.pre_provisioning_hook {
+            let version = hook.payload_version.as_deref();
+            if version.is_some_and(|version| version != PAYLOAD_VERSION) {
+                let why = format!("preProvisioningHook.payloadVersion must be {PAYLOAD_VERSION}");
+                return Err(AwsError::invalid(why));
+            }
+            spec.insert("hook", Json::Text(hook.target_arn.as_str().into()));
+        }
+        if self.remove_pre_provisioning_hook {
+            if self.pre_provisioning_hook.is_some() {
+                let why =
+                    "preProvisioningHook and removePreProvisioningHook are mutually exclusive";
+                return Err(AwsError::invalid(why));
+            }
+            drop(spec.remove("hook"));
+        }
+        Ok(())
+    }
+}
+
+/// `CreateProvisioningTemplate`.
+async fn create(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let said: Said = shape(&body)?;
+    let name = named(&said.template_name)?;
+    let mut spec = Members::default();
+    said.write(&mut spec)?;
+    match said.r#type.as_deref() {
+        None | Some(FLEET) => {},
+        Some(FIRST_CONNECT) => spec.insert("first_connect", Json::Bool(true)),
+        Some(_) => {
+            let why = format!("type must be {FLEET} or {FIRST_CONNECT}");
+            return Err(AwsError::invalid(why));
+        },
+    }
+    let versions = TemplateVersions::first(&said.template_body, call.services.clock.wall());
+    versions.write(&mut spec);
+    let tags = store::checked(&said.tags)?;
+    let verb = catalog::Verb::Create(text(spec));
+    TEMPLATES.change(&call, &name, verb, None).await?;
+    store::set(&call, TEMPLATES, &name, tags).await?;
+    let location = [(header::LOCATION, format!("/provisioning-templates/{name}"))];
+    let made = answer(json!({
+        "templateArn": TEMPLATES.arn(&call, &name),
+        "templateName": name.as_str(),
+        "defaultVersionId": versions.holding(),
+    }));
+    Ok((location, made).into_response())
+}
+
+/// `DescribeProvisioningTemplate`.
+async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    let name = named(&name)?;
+    let resource = found(&call, &name)?;
+    let (spec, versions) = read(&resource)?;
+    let said = |member: &str| spec.get(member).and_then(Json::text);
+    let hook = said("hook");
+    let hook = hook.map(|hook| json!({ "payloadVersion": PAYLOAD_VERSION, "targetArn": hook }));
+    let body = versions.get(versions.holding()).map_err(refused)?.text();
+    let more = json!({
+        "defaultVersionId": versions.holding(),
+        "templateBody": body,
+        "provisioningRoleArn": said("role_arn"),
+        "preProvisioningHook": hook,
+    });
+    Ok(answer(both(shown(&call, &name, &resource)?, more)))
+}
+
+/// `ListProvisioningTemplates`, in the order of their names.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let (all, next) = TEMPLATES.list(&call, &parameters, |_, _| true)?;
+    let all = all.iter().map(|(name, one)| shown(&call, name, one));
+    let all = all.collect::<Result<Vec<_>, _>>()?;
+    Ok(answer(json!({ "templates": all, "nextToken": next })))
+}
+
+/// `UpdateProvisioningTemplate`.
+async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
+    let name = named(&name)?;
+    let said: Said = shape(&body)?;
+    edit(&call, &name, |spec, versions| {
+        if let Some(number) = said.default_version_id {
+            versions.hold(number).map_err(refused)?;
+        }
+        said.write(spec)
+    })
+    .await?;
+    Ok(answer(json!({})))
+}
+
+/// `DeleteProvisioningTemplate`, with all its versions.
+async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    let name = named(&name)?;
+    let deleted = TEMPLATES.change(&call, &name, catalog::Verb::Delete, None);
+    deleted.await?;
+    store::set(&call, TEMPLATES, &name, serde_json::Map::new()).await?;
+    Ok(answer(json!({})))
+}
+
+/// Changes what a template says, on what it says now.
+async fn edit<T>(
+    call: &Call,
+    name: &Name,
+    edit: impl Fn(&mut Members, &mut TemplateVersions) -> Result<T, AwsError>,
+) -> Result<T, AwsError> {
+    for _ in 0..ATTEMPTS {
+        let now = found(call, name)?;
+        let (mut spec, before) = read(&now)?;
+        let mut versions = before.clone();
+        let done = edit(&mut spec, &mut versions)?;
+        // What people wrote down without versions stays so as long as there is one.
+        if versions != before {
+            versions.write(&mut spec);
+        }
+        let verb = catalog::Verb::Replace(text(spec));
+        match TEMPLATES
+            .try_change(call, name, verb, Some(now.revision))
+            .await
+        {
+            Ok(_) => return Ok(done),
+            Err(Refused::Rejected(Rejected::Condition { .. })) => {},
+            Err(refused) => return Err(TEMPLATES.refused(call, refused)),
+        }
+    }
+    let why = "concurrent requests keep changing this template: retry";
+    Err(AwsError::new(Exception::ConflictingResourceUpdate, why))
+}
+
+fn found(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
+    TEMPLATES.known(call, name.as_str()).map(|(_, one)| one)
+}
+
+fn read(resource: &Resource) -> Result<(Members, TemplateVersions), AwsError> {
+    let spec = catalog::members(&resource.spec).ok();
+    let both = spec.zip(TemplateVersions::of(resource));
+    both.ok_or_else(|| AwsError::new(Exception::InternalFailure, "the template cannot be read"))
+}
+
+/// What lists have of a template.
+fn shown(call: &Call, name: &Name, resource: &Resource) -> Result<Value, AwsError> {
+    let (spec, versions) = read(resource)?;
+    let template = Template::of(resource);
+    let is_for_first_connect = template.is_some_and(|template| template.is_for_first_connect);
+    let first = versions.all().iter().filter_map(|one| one.made_at).min();
+    Ok(json!({
+        "templateArn": TEMPLATES.arn(call, name),
+        "templateName": name.as_str(),
+        "description": spec.get("description").and_then(Json::text),
+        "enabled": spec.get("enabled") == Some(&Json::Bool(true)),
+        "type": if is_for_first_connect { FIRST_CONNECT } else { FLEET },
+        "creationDate": first.unwrap_or(resource.changed_at).seconds(),
+        "lastModifiedDate": resource.changed_at.seconds(),
+    }))
+}
+
+/// The name of a template. One that cannot be is that of none.
+fn named(name: &str) -> Result<Name, AwsError> {
+    Name::parse(name).map_err(|error| AwsError::invalid(format!("templateName: {error}")))
+}
+
+fn text(spec: Members) -> String {
+    let mut text = String::new();
+    write_value(&mut text, &Json::Object(spec));
+    text
+}
+
+fn refused(error: VersionError) -> AwsError {
+    let exception = match error {
+        VersionError::Full => Exception::VersionsLimitExceeded,
+        VersionError::Unknown(_) => Exception::ResourceNotFound,
+        VersionError::Holds(_) => Exception::DeleteConflict,
+    };
+    AwsError::new(exception, error.to_string())
+}
+
+pub(super) fn unsigned(error: Unsigned) -> AwsError {
+    match error {
+        Unsigned::Unwritten(refused) => refused.into(),
+        Unsigned::Failed(why) => {
+            tracing::warn!(%why, "cannot issue a certificate");
+            AwsError::new(Exception::InternalFailure, why)
+        },
+        Unsigned::Nobody(_) | Unsigned::Unknown(_) => AwsError::invalid(error.to_string()),
+    }
+}

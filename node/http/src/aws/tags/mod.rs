@@ -1,0 +1,191 @@
+//! Tags of resources. Those of things are the tags by which devices are chosen.
+
+pub(super) mod store;
+
+use axum::{
+    Extension,
+    http::header,
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use umbel_core::{
+    access::{Area, Verb},
+    catalog,
+    ids::DeviceId,
+};
+use umbel_services::json::said;
+
+use super::{
+    call::Call,
+    catalog::{AUTHORITIES, COMMANDS, GROUPS, JOBS, POLICIES, Sort, TEMPLATES, TYPES, value},
+    certificates::cas,
+    error::AwsError,
+    input::{self, Parameters},
+    routes::{Route, routes},
+    things::{edit, found},
+    wire::{answer, shape},
+};
+use crate::audit::Change;
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/tags" => list, InHandler;
+        POST "/tags" => add, InHandler, ("tag", "change");
+        POST "/untag" => remove, InHandler, ("tag", "delete");
+    }
+}
+
+/// A tag as AWS writes it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Tag {
+    key: String,
+    value: String,
+}
+
+/// Names and texts of tags.
+pub(super) fn entries(tags: &[Tag]) -> impl Iterator<Item = (String, String)> {
+    tags.iter().map(|tag| (tag.key.clone(), tag.value.clone()))
+}
+
+/// What calls say that change tags.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Said {
+    resource_arn: String,
+    tags: Vec<Tag>,
+    tag_keys: Vec<String>,
+}
+
+/// What has tags.
+enum Tagged {
+    Thing(DeviceId),
+    Defined(Sort, String),
+    /// Its tags are in the [`store`].
+    Stored(Sort, String),
+}
+
+impl Tagged {
+    fn of_arn(arn: &str) -> Result<Self, AwsError> {
+        let resource = arn.splitn(6, ':').nth(5);
+        let resource = resource.and_then(|resource| resource.split_once('/'));
+        let Some((word, name)) = resource else {
+            return Err(AwsError::invalid(format!("{arn} is not an ARN")));
+        };
+        if word == "thing" {
+            return input::thing(name).map(Self::Thing);
+        }
+        let mut stored = [POLICIES, TEMPLATES, AUTHORITIES].into_iter();
+        if let Some(sort) = stored.find(|sort| sort.word == word) {
+            return Ok(Self::Stored(sort, name.to_owned()));
+        }
+        let sort = [GROUPS, TYPES, JOBS, COMMANDS]
+            .into_iter()
+            .find(|sort| sort.word == word);
+        let sort = sort.ok_or_else(|| {
+            AwsError::invalid(format!("{arn}: this type of resource has no tags"))
+        })?;
+        Ok(Self::Defined(sort, name.to_owned()))
+    }
+}
+
+/// The name in the catalog of the resource that an ARN ends with.
+fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<catalog::Name, AwsError> {
+    if sort.kind == AUTHORITIES.kind {
+        return cas::name_of(call, text);
+    }
+    sort.known(call, text).map(|(name, _)| name)
+}
+
+/// Whether its tags lie with all else that only AWS has, in `annotations`.
+fn is_annotated(sort: Sort) -> bool {
+    [JOBS.kind, COMMANDS.kind].contains(&sort.kind)
+}
+
+/// `TagResource`.
+async fn add(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let said: Said = shape(&body)?;
+    let tags = entries(&said.tags).map(|(name, value)| (name, Value::from(value)));
+    change(&call, &said.resource_arn, tags.collect()).await
+}
+
+/// `UntagResource`. A tag that is not there is gone already.
+async fn remove(call: Call, body: Bytes) -> Result<Response, AwsError> {
+    let said: Said = shape(&body)?;
+    let tags = said.tag_keys.into_iter().map(|name| (name, Value::Null));
+    change(&call, &said.resource_arn, tags.collect()).await
+}
+
+async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Response, AwsError> {
+    let patch = json!({ "tags": tags });
+    match Tagged::of_arn(arn)? {
+        Tagged::Thing(thing) => {
+            let scope = call.may(Verb::Write, Area::Devices)?;
+            let patch = Bytes::from(patch.to_string());
+            edit(call, &scope, &thing, |device| {
+                let now = &device.record.attributes;
+                let is_so = now.patched(&patch).is_ok_and(|next| next == *now);
+                Ok((!is_so).then(|| patch.clone()))
+            })
+            .await
+        },
+        Tagged::Stored(sort, name) => {
+            sort.need(call, Verb::Write)?;
+            let name = stored_name(call, sort, &name)?;
+            store::merge(call, sort, &name, tags).await?;
+            let location = format!("/api/v1/{}/{name}", sort.kind.plural());
+            Ok(([(header::LOCATION, location)], answer(json!({}))).into_response())
+        },
+        Tagged::Defined(sort, name) => {
+            sort.need(call, Verb::Write)?;
+            let (name, before) = sort.known(call, &name)?;
+            let patch = if is_annotated(sort) {
+                json!({ "annotations": patch })
+            } else {
+                patch
+            };
+            let verb = catalog::Verb::Merge(patch.to_string());
+            sort.change(call, &name, verb, None).await?;
+            let after = sort.find(call, &name);
+            let after = after.map(|after| said(&after)).unwrap_or_default();
+            let change = Change::replaced(Some(&said(&before)), &after);
+            // The audit log takes the name from there.
+            let location = format!("/api/v1/{}/{name}", sort.kind.plural());
+            let location = [(header::LOCATION, location)];
+            Ok((location, Extension(change), answer(json!({}))).into_response())
+        },
+    }
+}
+
+/// `ListTagsForResource`: all of them at once.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let arn = parameters.get("resourceArn");
+    let arn = arn.ok_or_else(|| AwsError::invalid("resourceArn is missing"))?;
+    let tags = match Tagged::of_arn(arn)? {
+        Tagged::Thing(thing) => {
+            let scope = call.may(Verb::Read, Area::Devices)?;
+            let device = found(&call, &scope, &thing).await?;
+            json!(device.record.attributes.tags)
+        },
+        Tagged::Stored(sort, name) => {
+            sort.need(&call, Verb::Read)?;
+            let name = stored_name(&call, sort, &name)?;
+            Value::Object(store::get(&call, sort, &name).await?)
+        },
+        Tagged::Defined(sort, name) => {
+            sort.need(&call, Verb::Read)?;
+            let (_, one) = sort.known(&call, &name)?;
+            let place = if is_annotated(sort) {
+                "/annotations/tags"
+            } else {
+                "/tags"
+            };
+            json!(value(&one).pointer(place))
+        },
+    };
+    let tags = tags.as_object().into_iter().flatten();
+    let tags = tags.map(|(name, value)| json!({ "Key": name, "Value": value }));
+    Ok(answer(json!({ "tags": tags.collect::<Vec<_>>() })))
+}

@@ -1,0 +1,180 @@
+//! Thing types, which are types of the catalog. A thing's type is a word that need not be defined anywhere.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_actors::Filter;
+use umbel_core::{
+    access,
+    catalog::{DeviceType, Name, Resource, Verb},
+};
+use umbel_services::json::{both, member, said};
+
+use super::{
+    call::Call,
+    catalog::{TYPES, named},
+    error::AwsError,
+    input::{Parameters, Segment},
+    routes::{Route, routes},
+    tags::{Tag, entries},
+    wire::{answer, shape},
+};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/thing-types" => list, Scoped(Catalog(Kind::Type), Read);
+        GET "/thing-types/{name}" => describe, Scoped(Catalog(Kind::Type), Read);
+        POST "/thing-types/{name}" => create,
+            Scoped(Catalog(Kind::Type), Write), ("type", "create");
+        PATCH "/thing-types/{name}" => update, InHandler, ("type", "change");
+        DELETE "/thing-types/{name}" => delete,
+            Scoped(Catalog(Kind::Type), Delete), ("type", "delete");
+        POST "/thing-types/{name}/deprecate" => deprecate, InHandler, ("type", "change");
+    }
+}
+
+/// What calls say of a type.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Said {
+    thing_type_properties: Properties,
+    tags: Vec<Tag>,
+    undo_deprecate: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Properties {
+    thing_type_description: Option<String>,
+    searchable_attributes: Option<Vec<String>>,
+    mqtt5_configuration: Option<Value>,
+}
+
+impl Properties {
+    fn patch(&self) -> Result<Value, AwsError> {
+        if self.mqtt5_configuration.is_some() {
+            let why = "mqtt5Configuration: adding attributes to messages is not supported";
+            return Err(AwsError::invalid(why));
+        }
+        let mut patch = serde_json::Map::new();
+        if let Some(text) = &self.thing_type_description {
+            let text = Some(text).filter(|text| !text.is_empty());
+            patch.insert("description".to_owned(), json!(text));
+        }
+        if let Some(names) = &self.searchable_attributes {
+            let names = Some(names).filter(|names| !names.is_empty());
+            patch.insert("searchable".to_owned(), json!(names));
+        }
+        Ok(Value::Object(patch))
+    }
+}
+
+/// `CreateThingType`.
+async fn create(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
+    let wanted: Said = shape(&body)?;
+    let name = named(&name)?;
+    let tags: BTreeMap<_, _> = entries(&wanted.tags).collect();
+    let tags = json!({ "tags": Some(tags).filter(|tags| !tags.is_empty()) });
+    let says = both(wanted.thing_type_properties.patch()?, tags);
+    TYPES.make(&call, &name, &says).await?;
+    Ok(answer(json!({
+        "thingTypeName": name.as_str(),
+        "thingTypeArn": TYPES.arn(&call, &name),
+        "thingTypeId": TYPES.id(&name),
+    })))
+}
+
+/// `DescribeThingType`.
+async fn describe(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    let (name, one) = TYPES.known(&call, &name)?;
+    let id = json!({ "thingTypeId": TYPES.id(&name) });
+    Ok(answer(both(shown(&call, &name, &one), id)))
+}
+
+/// `UpdateThingType`.
+async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
+    let wanted: Said = shape(&body)?;
+    let patch = wanted.thing_type_properties.patch()?;
+    merge(&call, &name, &patch).await
+}
+
+/// `DeprecateThingType`, which can be undone.
+async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
+    let wanted: Said = shape(&body)?;
+    let flag = Some(true).filter(|_| !wanted.undo_deprecate);
+    merge(&call, &name, &json!({ "deprecated": flag })).await
+}
+
+async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsError> {
+    TYPES.need(call, access::Verb::Write)?;
+    let (name, _) = TYPES.known(call, name)?;
+    let verb = Verb::Merge(patch.to_string());
+    TYPES.change(call, &name, verb, None).await?;
+    Ok(answer(json!({})))
+}
+
+/// `DeleteThingType`: of one that is deprecated, and that no thing has.
+async fn delete(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
+    let (name, one) = TYPES.known(&call, &name)?;
+    if !DeviceType::of(&one).is_deprecated {
+        let why = format!("Cannot delete {name}: deprecate it first");
+        return Err(AwsError::invalid(why));
+    }
+    if is_used(&call, &name).await? {
+        let why = format!("Cannot delete {name}: there are things of this type");
+        return Err(AwsError::invalid(why));
+    }
+    let gone = TYPES.change(&call, &name, Verb::Delete, None);
+    gone.await?;
+    Ok(answer(json!({})))
+}
+
+async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
+    let mut after = None;
+    loop {
+        let filter = Filter {
+            device_type: Some(name.to_string()),
+            ..Filter::default()
+        };
+        let page = call.services.devices.list(filter, after, 1).await?;
+        // A page may be empty and still have a next one.
+        match page.next {
+            _ if !page.devices.is_empty() => return Ok(true),
+            Some(next) => after = Some(next),
+            None => return Ok(false),
+        }
+    }
+}
+
+/// `ListThingTypes`.
+async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
+    let wanted = parameters.get("thingTypeName");
+    let (types, next) = TYPES.list(&call, &parameters, |name, _| {
+        wanted.is_none_or(|wanted| wanted == name.as_str())
+    })?;
+    let types = types.iter().map(|(name, one)| shown(&call, name, one));
+    let types: Vec<_> = types.collect();
+    Ok(answer(json!({ "thingTypes": types, "nextToken": next })))
+}
+
+fn shown(call: &Call, name: &Name, one: &Resource) -> Value {
+    let says = said(one);
+    let is_deprecated = DeviceType::of(one).is_deprecated;
+    json!({
+        "thingTypeName": name.as_str(),
+        "thingTypeArn": TYPES.arn(call, name),
+        "thingTypeProperties": {
+            "thingTypeDescription": member(&says, "description"),
+            "searchableAttributes": member(&says, "searchable"),
+        },
+        "thingTypeMetadata": {
+            "deprecated": is_deprecated,
+            // Since then it says what it says now.
+            "deprecationDate": is_deprecated.then(|| one.changed_at.seconds()),
+            "creationDate": TYPES.made_at(call, name, one).seconds(),
+        },
+    })
+}

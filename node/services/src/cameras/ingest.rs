@@ -1,0 +1,277 @@
+//! From the bytes of an upload to its event: received into a file that is thrown away, unpacked into the one that stays, and only
+//! then named by the event. Whatever ends before that leaves nothing.
+
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use ring::hmac;
+use serde_json::Map;
+use tokio::{task::spawn_blocking, time::sleep};
+use umbel_actors::{EditError, EventStore};
+use umbel_core::{
+    camera::{self, Entry},
+    device::Presence,
+    event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
+    ids::DeviceId,
+};
+use umbel_media::{ArchiveError, Upload, unpack};
+
+use super::{CameraService, secrets::NoSecret};
+use crate::{
+    error::{Kind, ServiceError},
+    events::EventService,
+};
+
+/// The member of an event's data that has the name of its recording, also when that is not kept any more.
+pub const RECORDING_FILE: &str = "recording_filename";
+/// The one with the type that an upload named. `activity/start` knows better, if it comes.
+pub const UPLOADED_AS: &str = "upload_activity_type";
+/// How long it is waited for, before that type becomes the event's for good.
+const START_WITHIN: Duration = Duration::from_secs(5);
+/// Recordings that name one event and contradict each other.
+const RECORDINGS_MAX: u32 = 32;
+/// Of AES.
+const BLOCK_BYTES: u64 = 16;
+
+/// Whose an upload is.
+pub struct About {
+    camera: DeviceId,
+    pub event: EventId,
+    activity: Option<String>,
+    file_name: String,
+}
+
+impl About {
+    /// A file that names no event in any way is one of its own, called by something `unique`.
+    pub fn new(
+        camera: DeviceId,
+        event: Option<String>,
+        activity: Option<String>,
+        file_name: &str,
+        unique: &dyn fmt::Display,
+    ) -> Result<Self, ServiceError> {
+        let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
+        if matches!(event.as_deref(), Some("." | "..")) {
+            let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
+            return Err(ServiceError::new(Kind::InvalidRequest).with_detail(detail));
+        }
+        let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
+        let invalid = |error| {
+            ServiceError::new(Kind::InvalidRequest)
+                .with_detail(format!("invalid event ID: {error}"))
+        };
+        Ok(Self {
+            camera,
+            event: event.map_err(invalid)?,
+            activity: activity.filter(|kind| kind.len() <= NAME_BYTES_MAX),
+            file_name: file_name.to_owned(),
+        })
+    }
+
+    /// What an upload says of the event that takes it.
+    fn data(&self, event: &EventId, entries: &[Entry]) -> Data {
+        let is_recording = entries
+            .iter()
+            .any(|entry| matches!(entry, Entry::Segment { .. }));
+        let said = [
+            (
+                RECORDING_FILE,
+                Some(self.file_name.as_str()).filter(|_| is_recording),
+            ),
+            (UPLOADED_AS, self.activity.as_deref()),
+            (
+                camera::CONTINUES,
+                (*event != self.event).then_some(self.event.as_str()),
+            ),
+        ];
+        let said = said
+            .into_iter()
+            .filter_map(|(name, text)| Some((name.to_owned(), text?.into())));
+        // All are short.
+        Data::of(&said.collect::<Map<_, _>>()).unwrap_or_default()
+    }
+}
+
+impl From<ArchiveError> for ServiceError {
+    fn from(error: ArchiveError) -> Self {
+        let kind = match error {
+            ArchiveError::Media(error) => return error.into(),
+            ArchiveError::TooLarge(_) | ArchiveError::TooManyEntries => Kind::TooLarge,
+            ArchiveError::Damaged(_) | ArchiveError::Entry { .. } | ArchiveError::Empty => {
+                Kind::InvalidRequest
+            },
+        };
+        Self::new(kind).with_detail(error.to_string())
+    }
+}
+
+/// Gives an event the type that its upload named, unless `activity/start` comes soon: the first type stays.
+async fn name_later(store: EventStore, camera: DeviceId, id: EventId, kind: String) {
+    sleep(START_WITHIN).await;
+    let event = store.get(&camera, &id).await.ok().flatten();
+    if event.is_some_and(|event| event.known.kind.is_none()) {
+        let part = Part {
+            kind: Some(kind),
+            ..Part::new(id)
+        };
+        if let Err(why) = store.write(&camera, vec![part]).await {
+            tracing::debug!(%why, "cannot set the event's kind from its upload");
+        }
+    }
+}
+
+/// A part of the event that can take a recording: its own, or else `{event}-2` and so on, with the type and time of the first. An
+/// event keeps the first file of each name, and a camera deletes what it was answered 200 for.
+async fn fitting_event(
+    events: &EventService,
+    about: &About,
+    new: &BTreeMap<String, Attachment>,
+) -> Result<Part, ServiceError> {
+    let mut first = None;
+    let later =
+        (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
+    for id in std::iter::once(about.event.clone()).chain(later) {
+        let event = events.store.get(&about.camera, &id).await?;
+        let known = event.map_or_else(|| Part::new(id.clone()), |event| event.known);
+        let (kind, at) = first
+            .get_or_insert_with(|| (known.kind.clone(), known.at))
+            .clone();
+        if agree(events, &known.attachments, new).await {
+            return Ok(Part {
+                kind,
+                at,
+                ..Part::new(id)
+            });
+        }
+    }
+    Err(ServiceError::new(Kind::Conflict).with_detail("the event already has too many recordings"))
+}
+
+/// Whether the key and the segments that both have are the same. In CBC the last block depends on all before it, so that block is
+/// compared. What cannot be read counts as another.
+async fn agree(
+    events: &EventService,
+    kept: &BTreeMap<String, Attachment>,
+    new: &BTreeMap<String, Attachment>,
+) -> bool {
+    let last_block = |whole: &Attachment| {
+        let size = whole.size.min(BLOCK_BYTES);
+        let offset = whole.offset + whole.size - size;
+        Attachment {
+            offset,
+            size,
+            ..whole.clone()
+        }
+    };
+    for (name, one) in new {
+        let Some(other) = kept.get(name).filter(|_| name != camera::THUMBNAIL) else {
+            continue;
+        };
+        let (ends, other_ends) = (
+            events.read(&last_block(one)).await,
+            events.read(&last_block(other)).await,
+        );
+        if one.size != other.size || ends.is_err() || ends != other_ends {
+            return false;
+        }
+    }
+    true
+}
+
+impl CameraService {
+    /// The id of a camera that is let in. Devices that are something else are not: their events are nobody's to add to from here.
+    pub async fn admit(&self, said: &str) -> Result<DeviceId, ServiceError> {
+        let unknown = || {
+            let shown = umbel_core::json::shown(said);
+            ServiceError::not_found("camera", &shown)
+        };
+        let id = camera::id(said).ok_or_else(unknown)?;
+        let is_admitted = match self.services.devices.get(&id).await? {
+            Some(device) => {
+                let (record, attributes) = (&device.record, &device.record.attributes);
+                let is_blank =
+                    attributes.device_type.is_none() && record.presence == Presence::Never;
+                (self.settings.admits_all || record.listed)
+                    && (camera::is_camera(attributes) || is_blank)
+            },
+            None => self.settings.admits_all,
+        };
+        is_admitted.then_some(id).ok_or_else(unknown)
+    }
+
+    /// Opens the temporary file that receives an upload.
+    pub async fn begin_upload(&self) -> Result<Upload, ServiceError> {
+        let nobody =
+            DeviceId::parse(camera::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
+        let events = EventService::of(&self.services)?;
+        let file = events
+            .media()
+            .upload(&nobody, self.settings.upload_bytes_max)
+            .await?;
+        Ok(file)
+    }
+
+    pub async fn upload_key(&self) -> Result<hmac::Key, ServiceError> {
+        let key = self.secrets.upload_key().await;
+        key.map_err(|(NoSecret::Missing(why) | NoSecret::Unavailable(why))| {
+            ServiceError::new(Kind::NoQuorum).with_detail(why)
+        })
+    }
+
+    /// Returns when the files are durable, and their event is replicated.
+    pub async fn store(&self, about: &About, file: Upload) -> Result<(), ServiceError> {
+        let (events, max) = (
+            EventService::of(&self.services)?,
+            self.settings.upload_bytes_max,
+        );
+        let turn = Arc::clone(&self.unpacking).acquire_owned().await;
+        let mut kept = events.media().upload(&about.camera, max).await?;
+        let unpacked = spawn_blocking(move || {
+            let _turn = turn;
+            unpack(file.reader()?, &mut kept, max).map(|entries| (kept, entries))
+        });
+        let (kept, entries) = unpacked
+            .await
+            .map_err(|_panic| ServiceError::new(Kind::Internal))??;
+        self.register(&about.camera).await?;
+        let kept = kept.finish().await?;
+        let mut part = fitting_event(&events, about, &kept.attachments).await?;
+        part.data = about.data(&part.id, &entries);
+        let id = part.id.clone();
+        let unconfirmed = about.activity.clone().filter(|_| part.kind.is_none());
+        let parts = vec![(part, Some(kept))];
+        match events.write(&about.camera, parts).await?.as_deref() {
+            None => Err(ServiceError::not_found("camera", about.camera.as_str())),
+            Some([Outcome::Rejected(why)]) => {
+                let kind = if why.is_full() {
+                    Kind::StorageFull
+                } else {
+                    Kind::TooLarge
+                };
+                Err(ServiceError::new(kind).with_detail(why.to_string()))
+            },
+            Some(_) => {
+                if let Some(kind) = unconfirmed {
+                    let (store, camera) = (events.store, about.camera.clone());
+                    drop(tokio::spawn(name_later(store, camera, id, kind)));
+                }
+                Ok(())
+            },
+        }
+    }
+
+    /// A camera may upload before it has ever connected.
+    async fn register(&self, id: &DeviceId) -> Result<(), ServiceError> {
+        let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, camera::PROFILE));
+        let written = match self.services.devices.get(id).await? {
+            Some(device) if camera::is_camera(&device.record.attributes) => return Ok(()),
+            Some(_) => self.services.devices.patch(id, typed, None).await,
+            None if self.settings.admits_all => self.services.devices.create(id, typed).await,
+            None => return Err(ServiceError::not_found("camera", id.as_str())),
+        };
+        match written {
+            Ok(_) | Err(EditError::Exists) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

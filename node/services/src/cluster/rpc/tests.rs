@@ -1,0 +1,495 @@
+//! What nodes ask each other on behalf of operators keeps its bytes: any of two releases may be asked.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+use umbel_cluster::wire;
+use umbel_core::{
+    certificate::CertificateId,
+    ids::{ClientId, NodeId, SessionEpoch, ShardId, Term},
+    message::{Message, Qos},
+    time::Timestamp,
+};
+use umbel_mqtt::broker::{ClientView, ConnectionView, Kick, SubscriptionView, diagnostics};
+
+use super::{NodeRequest, NodeResponse};
+use crate::{
+    certificates::policy_updates::ApplyPolicies,
+    clients::rpc::{
+        Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
+        SendDirect,
+    },
+    cluster::{
+        report::{CopyReport, Report},
+        service::{FindCertificateClients, GetReport},
+        snapshot_readers::{Cut, Part, ReadSnapshot, SnapshotCatalog, SnapshotShard},
+        usage::{GetUsage, Usage},
+    },
+    events::peers::{CollectMedia, MediaRequest, MediaResponse, ReadMedia},
+    feed::peers::{Events, PollFeed},
+    history::service::QueryHistory,
+    identity::Attachment,
+    sinks::rpc::{
+        DeleteDeadLetters, GetSinkStatuses, ListDeadLetters, RetryDeadLetters, SinkRequest,
+        SinkResponse,
+    },
+};
+
+const NOW: Timestamp = Timestamp::from_millis(6);
+
+fn keeps<T: Serialize + DeserializeOwned + Debug>(message: &T, golden: &str) {
+    let bytes = wire::encode(message);
+    assert_eq!(hex::encode(&bytes), format!("01{golden}"), "{message:?}");
+    let read: T = wire::decode(&bytes).expect("it reads what it writes");
+    assert_eq!(format!("{read:?}"), format!("{message:?}"));
+}
+
+fn client() -> ClientId {
+    ClientId::parse("a").expect("an id")
+}
+
+#[test]
+fn what_is_asked_for_operators_keeps_its_bytes() {
+    let (client, after) = (client(), Some(client()));
+    let kick = Kick {
+        clean_session: true,
+        prevent_will: false,
+    };
+    let payload = Bytes::from_static(b"p");
+    let message = Message::from_cluster("t".to_owned(), payload, Qos::AtLeastOnce, NOW);
+    let message = Box::new(message);
+    let (ticket, offset) = (1, 2);
+    let from = Some(4);
+    let attachment = Attachment {
+        id: CertificateId::new([0xab; 32]),
+        revision: 3,
+        changed_at: NOW,
+        policies: vec!["a".parse().expect("a name")],
+    };
+    for (ask, golden) in [
+        (NodeRequest::Report(GetReport), "00"),
+        (
+            NodeRequest::Clients(ListClients { after, limit: 5 }),
+            "0101016105",
+        ),
+        (NodeRequest::Client(GetClient(client.clone())), "020161"),
+        (
+            NodeRequest::Subscriptions(ListSubscriptions(client.clone())),
+            "030161",
+        ),
+        (
+            NodeRequest::Connection(GetConnection(client.clone())),
+            "090161",
+        ),
+        (
+            NodeRequest::Disconnect(DisconnectClient {
+                client: client.clone(),
+                kick,
+            }),
+            "0401610100",
+        ),
+        (
+            NodeRequest::SendDirect(SendDirect { client, message }),
+            "05016101740170010000060000",
+        ),
+        (
+            NodeRequest::SnapshotShard(SnapshotShard(ShardId(3))),
+            "0603",
+        ),
+        (
+            NodeRequest::ReadSnapshot(ReadSnapshot { ticket, offset }),
+            "070102",
+        ),
+        (NodeRequest::PollFeed(PollFeed { from }), "080104"),
+        (NodeRequest::SnapshotCatalog(SnapshotCatalog), "0a"),
+        (
+            NodeRequest::CertificateClients(FindCertificateClients(Vec::new())),
+            "0b00",
+        ),
+        (
+            NodeRequest::ApplyPolicies(ApplyPolicies(Box::new(attachment))),
+            "0cID0306010161",
+        ),
+    ] {
+        keeps(&ask, &golden.replace("ID", &"ab".repeat(32)));
+    }
+}
+
+fn report() -> Report {
+    let copy = CopyReport {
+        shard: ShardId(3),
+        role: "o".to_owned(),
+        term: Some(Term(4)),
+        applied: 5,
+        last_log: None,
+        damage: Some("d".to_owned()),
+        members: Some((vec![NodeId(1)], Vec::new())),
+    };
+    Report {
+        version: "v".to_owned(),
+        started_at: NOW,
+        connections: 7,
+        copies: vec![copy],
+        ailments: vec!["a".to_owned()],
+    }
+}
+
+fn client_view() -> ClientView {
+    let connection = ConnectionView {
+        epoch: SessionEpoch(7),
+        protocol: 5,
+        clean_start: true,
+        expiry_seconds: 300,
+        keep_alive_seconds: 60,
+        address: ([10, 0, 0, 1], 9).into(),
+        listener: "t".to_owned(),
+        principal: "p".to_owned(),
+        since: NOW,
+        target: None,
+        kind: None,
+    };
+    ClientView {
+        client: client(),
+        connection: Some(connection),
+        is_persistent: true,
+        subscriptions: 2,
+        inflight: 3,
+        queued: 4,
+    }
+}
+
+#[test]
+fn what_is_answered_for_operators_keeps_its_bytes() {
+    let subscription = SubscriptionView {
+        filter: "f".to_owned(),
+        qos: Qos::ExactlyOnce,
+        no_local: true,
+        retain_as_published: false,
+    };
+    let event = r#"{"at_ms":6,"client":"a","change":"{}"}"#;
+    let events = Events {
+        told: vec![serde_json::from_str(event).expect("an event")],
+        next: 7,
+        has_gap: false,
+    };
+    let part = Part {
+        bytes: Bytes::from_static(b"ab"),
+        is_last: true,
+    };
+    let cut = Cut {
+        ticket: 1,
+        index: 300,
+    };
+    for (answer, golden) in [
+        (
+            NodeResponse::Report(report()),
+            "00017606070103016f0104050001016401010100010161",
+        ),
+        (
+            NodeResponse::Clients(vec![client_view()]),
+            "0101016101070501fb2c013c000a00000109017401700601020304",
+        ),
+        (NodeResponse::Client(None), "0200"),
+        (
+            NodeResponse::Subscriptions(Some(vec![subscription])),
+            "0301010166020100",
+        ),
+        (NodeResponse::Done(true), "0401"),
+        (NodeResponse::ClientIds(vec![client()]), "09010161"),
+        (NodeResponse::Snapshot(cut), "0501fb2c01"),
+        (NodeResponse::SnapshotPart(part), "0602616201"),
+        (NodeResponse::Feed(events), "0701060161027b7d0700"),
+        (
+            NodeResponse::Connection((None, Some(([10, 0, 0, 1], 9).into()))),
+            "080001000a00000109",
+        ),
+    ] {
+        keeps(&answer, golden);
+    }
+}
+
+#[test]
+fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
+    use diagnostics::{
+        Answer as Told, Ask as Asked, Backlog, Recorded, Recording, TraceEntry, TraceEvent,
+    };
+    let recording = Recording {
+        started_at: NOW,
+        until: NOW,
+        has_payloads: true,
+    };
+    for (ask, golden) in [
+        (Asked::StartTrace(client(), recording), "000161060601"),
+        (Asked::StopTrace(client()), "010161"),
+        (
+            Asked::ReadTrace(client(), vec![(NodeId(2), 3)]),
+            "020161010203",
+        ),
+        (Asked::Backlogs, "03"),
+    ] {
+        keeps(
+            &NodeRequest::Diagnose(Diagnose(ask)),
+            &format!("0d{golden}"),
+        );
+    }
+    let entries = vec![TraceEntry {
+        number: 3,
+        at: NOW,
+        event: TraceEvent::Disconnected,
+        topic: "t".to_owned(),
+        detail: "d".to_owned(),
+        payload: Some(Bytes::from_static(b"p")),
+    }];
+    let backlog = Backlog {
+        client: client(),
+        is_connected: true,
+        inflight: 2,
+        queued: 3,
+    };
+    for (told, golden) in [
+        (
+            Told::Trace(Some(Recorded {
+                recording,
+                entries,
+                overwritten: 4,
+            })),
+            "00010606010103060a0174016401017004",
+        ),
+        (Told::Full, "01"),
+        (Told::Backlogs(vec![backlog]), "02010161010203"),
+    ] {
+        keeps(&NodeResponse::Diagnosis(told), &format!("0a{golden}"));
+    }
+}
+
+#[test]
+fn what_is_said_of_sinks_keeps_its_bytes() {
+    use umbel_core::sink::{DeadLetter, LastError, State, Status};
+    let sink = || "s".parse().expect("a name");
+    let limit = 2;
+    for (ask, golden) in [
+        (SinkRequest::Statuses(GetSinkStatuses), "00"),
+        (
+            SinkRequest::DeadLetters(ListDeadLetters {
+                sink: sink(),
+                limit,
+            }),
+            "01017302",
+        ),
+        (SinkRequest::Retry(RetryDeadLetters(sink())), "020173"),
+        (SinkRequest::Delete(DeleteDeadLetters(sink())), "030173"),
+    ] {
+        keeps(&NodeRequest::Sinks(ask), &format!("0e{golden}"));
+    }
+    let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
+    let status = Status {
+        state: State::Failing,
+        waiting: 1,
+        waiting_bytes: 2,
+        spool_bytes_max: 3,
+        lag: std::time::Duration::from_secs(4),
+        delivered: 5,
+        received: 6,
+        retries: 7,
+        dropped: 8,
+        skipped: 9,
+        dead_letters: 10,
+        last_drop_at: None,
+        last_error: Some(LastError {
+            at,
+            node,
+            detail: text("e"),
+        }),
+    };
+    let letter = DeadLetter {
+        id: text("i"),
+        node,
+        at,
+        reason: text("r"),
+        device: Some(text("d")),
+        topic: text("t"),
+        stream: None,
+        payload: text("p"),
+    };
+    for (answer, golden) in [
+        (
+            SinkResponse::Statuses([(sink(), status)].into()),
+            "0001017303010203040005060708090a000106070165",
+        ),
+        (
+            SinkResponse::DeadLetters(vec![letter]),
+            "01010169070601720101640174000170",
+        ),
+        (SinkResponse::Count(3), "0203"),
+    ] {
+        keeps(&NodeResponse::Sinks(answer), &format!("0b{golden}"));
+    }
+}
+
+#[test]
+fn what_is_asked_of_histories_keeps_its_bytes() {
+    use umbel_history::{Devices, KeyRange, Kind, Position, Query, Target, TimeRange};
+    let (at, device, since) = (NOW, "a".to_owned(), NOW);
+    let (target, range) = (Target { device, since }, TimeRange { from: at, to: at });
+    let (devices, metrics) = (vec![target.clone()], vec!["t".to_owned()]);
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let queries = [
+        Query::Samples {
+            devices: devices.clone(),
+            metrics: metrics.clone(),
+            range,
+            after: Some(position),
+            limit: 2,
+        },
+        Query::Series {
+            devices: devices.clone(),
+            metrics,
+            range,
+            step: 3,
+            by_device: true,
+        },
+        Query::Timeline {
+            device: target,
+            kinds: Kind::ALL.to_vec(),
+            range,
+            until: Some((at, at)),
+            limit: 2,
+        },
+        Query::FirstChanges {
+            devices: Devices::Named(devices),
+            after: at,
+        },
+        Query::Outages {
+            devices: Devices::Share(KeyRange::ALL),
+            range,
+            step: 3,
+        },
+    ];
+    let golden = concat!(
+        "00010161060101740606",
+        "0101060602",
+        "01010161060101740606",
+        "0301",
+        "02016106",
+        "06000102030405",
+        "060601060602",
+        "03000101610606",
+        "040100fdffffffff0f000000060603",
+    );
+    keeps(&queries, golden);
+    let [.., named, _] = queries;
+    keeps(
+        &NodeRequest::History(QueryHistory(Box::new(named))),
+        "0f03000101610606",
+    );
+}
+
+#[test]
+fn what_histories_answer_keeps_its_bytes() {
+    use umbel_history::{Bucket, Entry, Event, FirstChange, Outage, Position, Sample, Summary};
+    let at = NOW;
+    let position = Position {
+        device: 1,
+        at,
+        received: at,
+    };
+    let event = Event::Presence {
+        before: None,
+        after: None,
+    };
+    let change = FirstChange {
+        at,
+        before: None,
+        is_deleted: true,
+    };
+    let answer = umbel_history::Answer {
+        samples: vec![Sample {
+            position,
+            metric: "t".into(),
+            value: 0.0,
+        }],
+        cut: None,
+        buckets: vec![Bucket {
+            device: 1,
+            at,
+            metric: "t".into(),
+            summary: Summary::of(0.0),
+        }],
+        entries: vec![Entry {
+            at,
+            received: at,
+            event,
+        }],
+        first_changes: [("a".to_owned(), change)].into(),
+        outages: [(
+            at,
+            Outage {
+                went: 1,
+                came: 2,
+                deleted: 3,
+            },
+        )]
+        .into(),
+        is_damaged: true,
+        exceeded: Some(umbel_history::Exceeded::Time),
+    };
+    let zero = "00".repeat(8);
+    let golden = format!(
+        "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
+    );
+    keeps(
+        &NodeResponse::History(Box::new(answer)),
+        &format!("0c{golden}"),
+    );
+}
+
+#[test]
+fn questions_about_media_keep_their_bytes() {
+    use umbel_core::event::{FileId, MediaFile, Place};
+
+    let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
+    let place = Place::Node(NodeId(3));
+    let read = MediaRequest::Read(ReadMedia {
+        file: MediaFile { id, place },
+        offset: 4,
+        bytes: 5,
+    });
+    keeps(&NodeRequest::Media(read), "1000010200030405");
+    keeps(
+        &NodeRequest::Media(MediaRequest::Collect(CollectMedia)),
+        "1001",
+    );
+    keeps(
+        &NodeResponse::Media(MediaResponse::Chunk("a".into())),
+        "0d000161",
+    );
+    keeps(&NodeResponse::Media(MediaResponse::Gone), "0d01");
+    keeps(&NodeResponse::Media(MediaResponse::Collected(())), "0d02");
+}
+
+#[test]
+fn usage_messages_keep_their_bytes() {
+    let usage = Usage {
+        cpu_cores_used: Some(2.0),
+        cpu_cores: Some(1),
+        memory_bytes: Some(2),
+        memory_total_bytes: Some(3),
+        disk_free_bytes: Some(4),
+        disk_total_bytes: Some(5),
+        connections: Some(6),
+        received_per_second: Some(0.0),
+        sent_per_second: None,
+        dropped_per_second: Some(2.0),
+    };
+    keeps(&NodeRequest::Usage(GetUsage { limit: 7 }), "1107");
+    let (zero, two) = ("010000000000000000", "010000000000000040");
+    keeps(
+        &NodeResponse::Usage(vec![(NOW, usage)]),
+        &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
+    );
+}

@@ -1,0 +1,134 @@
+//! The media of all nodes, through any of them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use umbel_actors::{ports::BoxFuture, responses, rpc::Variant};
+use umbel_core::{
+    event::{MediaFile, Place},
+    ids::NodeId,
+};
+use umbel_media::{Media, MediaError};
+
+use crate::cluster::{
+    ClusterService,
+    rpc::{NodeRpc, requests},
+};
+
+/// A disk is read, or files are deleted. A node that is down is not waited for.
+const WITHIN: Duration = Duration::from_secs(10);
+
+impl ClusterService {
+    /// Those of this one.
+    pub fn media(&self) -> &Media {
+        &self.0.media.files
+    }
+
+    /// At most [`umbel_media::CHUNK_BYTES_MAX`] of a file, wherever it lies.
+    pub(crate) fn read_media(
+        &self,
+        file: MediaFile,
+        offset: u64,
+        bytes: usize,
+    ) -> BoxFuture<'_, Result<Bytes, MediaError>> {
+        Box::pin(async move {
+            let node = match file.place {
+                Place::Node(node) if node != self.0.nodes.me() => node,
+                Place::Node(_) | Place::Bucket => {
+                    return self.media().read(file, offset, bytes).await;
+                },
+            };
+            // Removed, or of the cluster whose backup this one was made from.
+            if !self.0.control_plane.map().nodes.contains_key(&node) {
+                return Err(MediaError::Gone);
+            }
+            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            let request = ReadMedia {
+                file,
+                offset,
+                bytes,
+            };
+            match self.call(node, request, WITHIN).await {
+                Ok(chunk) => chunk.ok_or(MediaError::Gone),
+                Err(_) => Err(MediaError::Away(node)),
+            }
+        })
+    }
+
+    /// Has every node delete now the files that no event holds any more. Those that could not do it later by themselves.
+    pub(crate) fn collect_media(&self) -> BoxFuture<'_, Vec<NodeId>> {
+        Box::pin(async { self.call_all(CollectMedia, WITHIN).await.missing })
+    }
+}
+
+requests! {
+    enum MediaRequest -> MediaResponse {
+        Read(ReadMedia) since V0_2,
+        Collect(CollectMedia) since V0_2,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub(crate) enum MediaResponse {
+        Chunk(Bytes),
+        Gone,
+        Collected(()),
+    }
+}
+
+impl Variant<MediaResponse> for Option<Bytes> {
+    fn into_enum(self) -> MediaResponse {
+        self.map_or(MediaResponse::Gone, MediaResponse::Chunk)
+    }
+
+    fn from_enum(response: MediaResponse) -> Option<Self> {
+        match response {
+            MediaResponse::Chunk(chunk) => Some(Some(chunk)),
+            MediaResponse::Gone => Some(None),
+            MediaResponse::Collected(()) => None,
+        }
+    }
+}
+
+/// The reply is `None` if the file is deleted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadMedia {
+    pub(crate) file: MediaFile,
+    pub(crate) offset: u64,
+    pub(crate) bytes: u32,
+}
+
+impl NodeRpc for ReadMedia {
+    type Reply = Option<Bytes>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let read = cluster
+            .media()
+            .read(self.file, self.offset, self.bytes as usize);
+        match Box::pin(read).await {
+            Ok(chunk) => Ok(Some(chunk)),
+            Err(MediaError::Gone) => Ok(None),
+            Err(error) => {
+                tracing::error!(%error, "cannot read a media file for another node");
+                Err(error.to_string())
+            },
+        }
+    }
+}
+
+/// Deletes the files that no event refers to.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CollectMedia;
+
+impl NodeRpc for CollectMedia {
+    type Reply = ();
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let collected = timeout(WITHIN, Box::pin(cluster.0.media.collect())).await;
+        let collected = collected.map_err(|late| late.to_string())?;
+        collected.map_err(|why| why.to_string())
+    }
+}

@@ -1,0 +1,265 @@
+//! Takes rollouts from step to step. It holds nothing that would be missed: counts are with the owners, and the status is in the
+//! catalog, where an order counts only for the revision that it was decided on.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use metrics::gauge;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::{
+    Executions, FleetRouter, Refused, RolloutProgress,
+    metrics::ROLLOUTS,
+    ports::Clock,
+    tasks::{Next, Task, TaskHandle, TaskResult},
+};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    catalog::{Change, Conditions, Kind, Tags, Verb},
+    execution::{Status, jobs},
+    rollout::{
+        Canaries, Order, Rollout, Rollouts, State, Steer, Step, TokenBucket, next_step, spread,
+    },
+};
+
+use super::gates;
+
+/// Who the driver is in the history of a rollout. No user can have this name.
+pub const BY: &str = "$umbel";
+/// Between two looks: the pause doubles while nothing happens.
+const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(50),
+    max: Duration::from_millis(800),
+    jitter: Jitter::None,
+};
+/// Devices of a rollout that are released between two looks at its abort rules.
+const RELEASES_MAX: u64 = 2_000;
+/// Rollouts whose counts travel in one message.
+const AT_ONCE: usize = 128;
+
+pub(super) struct Driver {
+    catalog: Arc<CatalogStore>,
+    router: FleetRouter,
+    clock: Arc<dyn Clock>,
+}
+
+/// What is remembered of a rollout between two looks.
+#[derive(Default)]
+struct Memory {
+    bucket: TokenBucket,
+    canaries: Canaries,
+    /// Asks others about the gate, and gives the order that follows.
+    check: Option<AbortOnDropHandle<()>>,
+}
+
+struct RunState {
+    rollouts: watch::Receiver<Arc<Rollouts>>,
+    memories: BTreeMap<u64, Memory>,
+    /// Runs since a rollout last changed or released a device.
+    idle_runs: u32,
+}
+
+impl Driver {
+    pub(super) fn new(
+        catalog: Arc<CatalogStore>,
+        router: FleetRouter,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            catalog,
+            router,
+            clock,
+        }
+    }
+
+    pub(super) fn spawn(self, rollouts: watch::Receiver<Arc<Rollouts>>) -> TaskHandle {
+        let task = Task::new("rollout_driver")
+            .on(rollouts.clone())
+            .backoff(BACKOFF);
+        let state = RunState {
+            rollouts,
+            memories: BTreeMap::new(),
+            idle_runs: 0,
+        };
+        task.spawn((self, state), |(driver, state)| Box::pin(driver.run(state)))
+    }
+
+    async fn run(&self, state: &mut RunState) -> TaskResult {
+        let (rollouts, has_changed) = {
+            let latest = state.rollouts.borrow_and_update();
+            (Arc::clone(&latest), latest.has_changed())
+        };
+        show(&rollouts);
+        if !rollouts.iter().any(|rollout| is_driven(rollout)) {
+            state.memories.clear();
+            return Ok(Next::Scheduled);
+        }
+        let has_released = self.look(&rollouts, &mut state.memories).await?;
+        state.idle_runs = if has_released || has_changed {
+            0
+        } else {
+            state.idle_runs.saturating_add(1)
+        };
+        Ok(Next::After(BACKOFF.delay(state.idle_runs, 0)))
+    }
+
+    /// Takes one step with each rollout; tells whether devices were released.
+    async fn look(
+        &self,
+        rollouts: &Rollouts,
+        memories: &mut BTreeMap<u64, Memory>,
+    ) -> Result<bool, Refused> {
+        let executions = self.router.executions()?;
+        let driven = rollouts
+            .iter()
+            .filter(|one| is_driven(one) && executions.is_driver());
+        let driven: Vec<&Rollout> = driven.map(AsRef::as_ref).collect();
+        let kept = driven
+            .iter()
+            .map(|one| (one.id(), memories.remove(&one.id()).unwrap_or_default()));
+        *memories = kept.collect();
+        // Both are in the order of ids.
+        let mut memories = memories.values_mut();
+        let mut has_released = false;
+        for some in driven.chunks(AT_ONCE) {
+            let progress = executions.progress(some).await?;
+            let mut steps = Vec::new();
+            for ((rollout, progress), memory) in some.iter().zip(&progress).zip(&mut memories) {
+                steps.push(self.step(
+                    &executions,
+                    rollout,
+                    progress,
+                    memory,
+                    rollouts.publishes_jobs(),
+                ));
+            }
+            has_released |= join_all(steps).await.contains(&true);
+        }
+        Ok(has_released)
+    }
+
+    async fn step(
+        &self,
+        executions: &Executions,
+        rollout: &Rollout,
+        progress: &RolloutProgress,
+        memory: &mut Memory,
+        with_event: bool,
+    ) -> bool {
+        let (counts, now) = (progress.observed.counts, self.clock.shared());
+        // Any other step calls it off: more devices may have failed meanwhile.
+        let check = memory.check.take().filter(|check| !check.is_finished());
+        match next_step(rollout, &progress.observed, now) {
+            Step::Idle | Step::Wait(_) => {},
+            Step::Steer(order) => {
+                let is_told = with_event && order.order == Order::Finish;
+                if steer(&self.catalog, rollout, order).await
+                    && let Some(event) = jobs::job_event(rollout, &counts, now).filter(|_| is_told)
+                {
+                    executions.publish(event).await;
+                }
+            },
+            Step::Check => {
+                let (catalog, router, rollout) = (
+                    Arc::clone(&self.catalog),
+                    self.router.clone(),
+                    rollout.clone(),
+                );
+                let checked = async move {
+                    if let Some(order) = gates::check(&catalog, &router, &rollout, &counts).await {
+                        steer(&catalog, &rollout, order).await;
+                    }
+                };
+                memory.check =
+                    check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(checked))));
+            },
+            Step::Release(wanted) => {
+                return self
+                    .release(executions, (rollout, progress), memory, wanted)
+                    .await;
+            },
+        }
+        false
+    }
+
+    /// Releases up to `wanted` devices, as the rate allows. Returns whether the owners were asked for any.
+    async fn release(
+        &self,
+        executions: &Executions,
+        (rollout, progress): (&Rollout, &RolloutProgress),
+        memory: &mut Memory,
+        wanted: u64,
+    ) -> bool {
+        let (counts, shards) = (progress.observed.counts, &progress.shards);
+        // Changes that are queued wait for the cluster, not for devices, and no pause would hold them back.
+        let is_written = rollout.definition.action.is_reversible();
+        let behind = if is_written {
+            counts.get(Status::Queued)
+        } else {
+            0
+        };
+        let wanted =
+            u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(behind))).unwrap_or_default();
+        let owed = memory.canaries.shortfall(rollout, shards).min(wanted);
+        let more = match rollout.definition.rate {
+            Some(rate) => {
+                owed + memory
+                    .bucket
+                    .take(wanted - owed, rate.at(&counts), self.clock.tick())
+            },
+            None => wanted,
+        };
+        let quotas = memory.canaries.quotas(rollout, shards, more);
+        if quotas.is_empty() {
+            return more > 0
+                && executions
+                    .release(rollout.id(), &spread(shards, more))
+                    .await
+                    .is_ok();
+        }
+        let is_done = executions
+            .release_present(rollout.id(), &quotas)
+            .await
+            .is_ok();
+        if is_done {
+            memory.canaries.confirm(quotas);
+        }
+        is_done
+    }
+}
+
+fn is_driven(rollout: &Rollout) -> bool {
+    !rollout.status.state.has_ended() && rollout.status.state != State::Draft
+}
+
+/// Gives an order, unless the rollout has changed meanwhile.
+async fn steer(catalog: &CatalogStore, rollout: &Rollout, steer: Steer) -> bool {
+    let (name, order, reason) = (&rollout.name, steer.order, steer.reason.clone());
+    let change = Change {
+        kind: Kind::Rollout,
+        name: name.clone(),
+        verb: Verb::Steer(steer),
+        conditions: Conditions {
+            matches: Some(Tags::OneOf(vec![rollout.revision])),
+            differs: None,
+        },
+        by: BY.to_owned(),
+    };
+    let changed = catalog.change(change).await;
+    match &changed {
+        Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
+        Err(error) => {
+            tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry");
+        },
+    }
+    changed.is_ok()
+}
+
+fn show(rollouts: &Rollouts) {
+    for state in State::ALL {
+        let those = rollouts.iter().filter(|one| one.status.state == state);
+        gauge!(ROLLOUTS, "state" => state.as_str())
+            .set(u32::try_from(those.count()).unwrap_or(u32::MAX));
+    }
+}

@@ -1,0 +1,79 @@
+//! Between the catalog, where rollouts are defined and steered, and the owners of their devices.
+
+mod alert_gate;
+mod driver;
+mod gates;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use umbel_actors::{
+    FleetRouter, LocalFleet,
+    ports::Clock,
+    tasks::{Next, Task, TaskHandle},
+};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::{
+    catalog::{Change, Decision, Fault, Rejected, decide},
+    configuration::resources,
+    device::ShadowFields,
+    rollout::Rollouts,
+    time::Timestamp,
+};
+
+use self::driver::Driver;
+
+pub use self::driver::BY;
+
+/// Has this node take its part in rollouts as long as the handle is there.
+pub fn start(
+    catalog: &Arc<CatalogStore>,
+    router: &FleetRouter,
+    clock: Arc<dyn Clock>,
+) -> [TaskHandle; 3] {
+    let (tell, rollouts) = watch::channel(Arc::default());
+    let fleet = router.local().clone();
+    [
+        spawn_reload(Arc::clone(catalog), fleet.clone(), tell),
+        tokio::spawn(async move { fleet.run_executions().await }).into(),
+        Driver::new(Arc::clone(catalog), router.clone(), clock).spawn(rollouts),
+    ]
+}
+
+fn spawn_reload(
+    catalog: Arc<CatalogStore>,
+    fleet: LocalFleet,
+    tell: watch::Sender<Arc<Rollouts>>,
+) -> TaskHandle {
+    let mut rollouts = Arc::new(Rollouts::default());
+    let task = Task::new("rollout_reload").on(catalog.watch());
+    task.spawn_fn(move || {
+        let revision = *catalog.watch().borrow();
+        rollouts = Arc::new(catalog.read(|catalog| rollouts.next(catalog, revision)));
+        fleet.adopt_configurations(|| catalog.read(resources));
+        fleet.adopt_rollouts(Arc::clone(&rollouts));
+        tell.send_replace(Arc::clone(&rollouts));
+        Next::Scheduled
+    })
+}
+
+/// Whether devices can be asked for what the targets of a rollout name: only a node knows which fields of shadows are indexed.
+pub fn check(
+    catalog: &CatalogStore,
+    fields: &ShadowFields,
+    change: &Change,
+    now: Timestamp,
+) -> Result<(), Rejected> {
+    let selector = catalog.read(|catalog| match decide(catalog, change, 0, now) {
+        Ok(Decision::Put(made)) => catalog.rollout_of(&change.name, &made)?.selector,
+        // Whoever decides it says why not.
+        _ => None,
+    });
+    let indexed = selector.map_or(Ok(()), |selector| selector.indexed(fields));
+    indexed.map_err(|error| {
+        Rejected::Invalid(Fault {
+            pointer: "/spec/targets".to_owned(),
+            detail: error.to_string(),
+        })
+    })
+}

@@ -1,0 +1,119 @@
+//! Sinks as all nodes have them together: each has a spool and dead letters of its own.
+
+pub(crate) mod rpc;
+mod runner;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use umbel_actors::ports::BoxFuture;
+use umbel_core::{
+    catalog::Name,
+    ids::NodeId,
+    sink::{DeadLetter, Status},
+};
+
+use self::rpc::{DeleteDeadLetters, GetSinkStatuses, ListDeadLetters, RetryDeadLetters};
+use crate::cluster::{ClusterService, rpc::WireRequest};
+
+pub use self::runner::{SinkRunner, SinkSettings, check};
+
+/// What the nodes said together.
+#[derive(Debug)]
+pub struct Gathered<T> {
+    /// Of those that answered.
+    pub found: T,
+    /// Those that did not.
+    pub missing: Vec<NodeId>,
+}
+
+const STATUS_WITHIN: Duration = Duration::from_secs(2);
+/// Dead letters are read from a disk.
+const DONE_WITHIN: Duration = Duration::from_secs(8);
+
+/// Reports on and controls the sinks of all nodes.
+#[derive(Clone)]
+pub struct SinkService {
+    pub(crate) cluster: ClusterService,
+}
+
+impl SinkService {
+    pub(crate) const fn new(cluster: ClusterService) -> Self {
+        Self { cluster }
+    }
+
+    /// Calls every node, and folds the replies with `add`.
+    async fn gather<R: WireRequest<Reply: Default>>(
+        &self,
+        request: R,
+        timeout: Duration,
+        add: impl Fn(&mut R::Reply, R::Reply),
+    ) -> Gathered<R::Reply> {
+        let mut found = R::Reply::default();
+        // A cluster with an older node has no catalog, and so no sinks.
+        if !self.cluster.supports::<R>() {
+            let missing = Vec::new();
+            return Gathered { found, missing };
+        }
+        let replies = self.cluster.call_all(request, timeout).await;
+        for (_, reply) in replies.by_node {
+            add(&mut found, reply);
+        }
+        Gathered {
+            found,
+            missing: replies.missing,
+        }
+    }
+
+    /// How each is doing.
+    pub fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
+        let add = |all: &mut BTreeMap<Name, Status>, some: BTreeMap<Name, Status>| {
+            for (name, status) in some {
+                all.entry(name).or_default().add(status);
+            }
+        };
+        Box::pin(self.gather(GetSinkStatuses, STATUS_WITHIN, add))
+    }
+
+    /// Tests the connection from this node. Returns the node's ID and a description of the result.
+    pub fn test(&self, sink: Name) -> BoxFuture<'_, (NodeId, Result<String, String>)> {
+        Box::pin(async move {
+            (
+                self.cluster.0.nodes.me(),
+                self.cluster.0.sinks.test(&sink).await,
+            )
+        })
+    }
+
+    /// The oldest dead letters of one.
+    pub fn dead_letters(
+        &self,
+        sink: Name,
+        limit: usize,
+    ) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
+        let add = move |all: &mut Vec<DeadLetter>, some| {
+            all.extend(some);
+            all.sort_by_key(|letter| letter.at);
+            all.truncate(limit);
+        };
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        Box::pin(self.gather(ListDeadLetters { sink, limit }, DONE_WITHIN, add))
+    }
+
+    /// Puts them into the spools again, and tells how many.
+    pub fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
+        Box::pin(
+            self.gather(RetryDeadLetters(sink), DONE_WITHIN, |all, count| {
+                *all += count
+            }),
+        )
+    }
+
+    /// Deletes them, and tells how many.
+    pub fn delete_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
+        Box::pin(
+            self.gather(DeleteDeadLetters(sink), DONE_WITHIN, |all, count| {
+                *all += count
+            }),
+        )
+    }
+}

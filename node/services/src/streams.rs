@@ -1,0 +1,47 @@
+//! Between the catalog, where people define streams and profiles, and the fleet that runs them.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use umbel_actors::{
+    FleetRouter,
+    tasks::{Next, Task, TaskHandle},
+};
+use umbel_cluster::meta::CatalogStore;
+use umbel_core::catalog::{Catalog, Kind};
+
+/// Has the fleet run the streams and profiles of the catalog: from before this returns, and as long as the handle is there.
+pub fn follow(
+    catalog: &Arc<CatalogStore>,
+    router: &Arc<FleetRouter>,
+    adopted: watch::Sender<u64>,
+) -> TaskHandle {
+    let (catalog, router) = (Arc::clone(catalog), Arc::downgrade(router));
+    let heard = catalog.watch();
+    let task = Task::new("stream_reload").on(heard.clone());
+    let mut running = None;
+    let mut adopt = move || {
+        let revision = *heard.borrow();
+        catalog.read(|catalog| {
+            // Most changes are about something else, such as somebody who logs in.
+            let now = Some(revisions(catalog));
+            if running != now
+                && let Some(router) = router.upgrade()
+            {
+                running = now;
+                router.local().adopt_streams(catalog.streams());
+                router.adopt_profiles(catalog.profiles());
+            }
+        });
+        adopted.send_replace(revision);
+        Next::Scheduled
+    };
+    adopt();
+    task.spawn_fn(adopt)
+}
+
+fn revisions(catalog: &Catalog) -> Vec<u64> {
+    let streams = catalog.list(Kind::Stream, None);
+    let all = streams.chain(catalog.list(Kind::Profile, None));
+    all.map(|(_, one)| one.revision).collect()
+}
