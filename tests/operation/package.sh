@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Run by package.rs in namespaces of its own: a layer of memory over this machine's root takes all changes.
+# package.rs runs this script in separate namespaces. An in-memory overlay on the root file system receives all changes.
 set -euo pipefail
 package=$(realpath "$1")
 layer=$(mktemp -d)
@@ -37,7 +37,7 @@ umbel ca --dir /etc/umbel init
 umbel ca --dir /etc/umbel server localhost
 $as_user test -r /etc/umbel/server.key
 not $as_user test -r /etc/umbel/ca.key
-# Everything that the shipped file offers, the cluster aside: a line without a space behind its # is a setting.
+# Uncomment all settings in the shipped file, except the cluster's. A setting has no space after its #.
 sed -i -e '/^# --- Remote devices/,/^# --- Cluster/ { /^# /d; s/^#// }' $config
 umbel config check --config $config
 

@@ -142,7 +142,6 @@ classic(shadows)
 named(shadows)
 close()
 print("ok")
-# The C runtime below the SDK crashes now and then when the interpreter takes its objects down; all that is judged
-# here has happened.
+# The SDK's C runtime sometimes crashes during interpreter shutdown. All checks are complete at this point.
 sys.stdout.flush()
 os._exit(0)

@@ -1,4 +1,4 @@
-"""An authority of somebody else, whose devices are registered when they connect first."""
+"""An external CA with just-in-time registration of its devices."""
 
 import json
 import os
@@ -36,7 +36,7 @@ def signed(by, name, subject):
 
 
 def is_let_in(name):
-    """Clients that see their connection end without an answer try again until their time is up."""
+    """Returns whether the device is accepted. After a close without a response, clients retry until they time out."""
     command = ["timeout", "4", "mosquitto_pub", "-h", args.host, "-p", args.mqtts, "--cafile", args.ca, "-V", "311", "-q", "1"]
     command += ["--cert", f"{name}.pem", "--key", f"{name}.key", "-i", name, "-t", f"umbel/devices/{name}/x", "-m", "1"]
     return subprocess.run(command, cwd=folder, check=False, capture_output=True).returncode == 0
@@ -124,7 +124,7 @@ client.update_ca_certificate(certificateId=ca, removeAutoRegistration=True)
 shown = client.describe_ca_certificate(certificateId=ca)
 assert shown["certificateDescription"]["autoRegistrationStatus"] == "DISABLE" and "registrationConfig" not in shown, shown
 
-# The cluster's own authority admits whom it signed, and AWS has no word for that.
+# The cluster's own CA accepts every certificate that it signed. AWS has no equivalent mode.
 listed = [one["certificateId"] for one in everything("list_ca_certificates", "certificates")]
 assert len(listed) == 2 and ca in listed, listed
 [own] = [one for one in listed if one != ca]

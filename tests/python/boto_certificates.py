@@ -1,4 +1,4 @@
-"""Certificates over the control plane, and what they open."""
+"""Certificates in the control plane API, and the access that they grant."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def file(name, text):
 
 
 def opens(made, thing):
-    """Whether a device with this certificate may ask for the shadow of a thing."""
+    """Whether this certificate authorizes reading the thing's shadow."""
     pair = file("cert.pem", made["certificatePem"]), file("cert.key", made["keyPair"]["PrivateKey"])
     device = boto3.client(
         "iot-data",
@@ -87,7 +87,7 @@ for is_ascending, expected in [(True, by_age), (False, by_age[::-1])]:
     assert [one["certificateId"] for one in listed] == expected, listed
 refused("InvalidRequestException", client.list_certificates, marker="AAAA")
 
-# In the order in which scripts clean up.
+# Delete in the order that cleanup scripts use.
 refused("InvalidRequestException", client.delete_thing, thingName="lamp")
 refused("CertificateStateException", client.delete_certificate, certificateId=name)
 client.update_certificate(certificateId=name, newStatus="INACTIVE")

@@ -1,4 +1,4 @@
-"""Things and whoever signs, over the control plane."""
+"""Things and request signing in the control plane API."""
 
 import boto3
 from botocore import UNSIGNED
@@ -16,11 +16,11 @@ def denied(code, client, call="list_things"):
     raise AssertionError(f"{code} was expected")
 
 
-# Where devices go.
+# Device endpoints.
 assert client.describe_endpoint(endpointType="iot:Data-ATS")["endpointAddress"] == args.host
 refused("InvalidRequestException", client.describe_endpoint, endpointType="iot:Nothing")
 
-# Things: made twice, changed, found, deleted twice.
+# Things: repeated create, update, search and repeated delete.
 door = {
     "thingName": "door:1",
     "thingTypeName": "door",
@@ -76,17 +76,17 @@ for _ in range(2):
     client.delete_thing(thingName="door:1")
 assert client.create_thing(thingName="door:1")["thingId"] != made["thingId"]
 
-# A call that is not there is not taken for a resource that is not there.
+# An unknown operation is distinguishable from a missing resource.
 assert "GET /streams" in denied("UnknownOperationException", client, "list_streams")
 
-# Who signs with something else, or not at all, is told what is wrong.
+# A request with a wrong or missing signature gets an error that explains the cause.
 wrong = boto3.client("iot", aws_secret_access_key="umbel_pat_wrong", aws_access_key_id="boto")
 assert "the secret is the token itself" in denied("InvalidSignatureException", wrong)
 nobody = boto3.client("iot", aws_secret_access_key="x", aws_access_key_id="nobody")
 denied("UnrecognizedClientException", nobody)
 unsigned = boto3.client("iot", config=Config(signature_version=UNSIGNED))
 assert "umbel token create" in denied("MissingAuthenticationTokenException", unsigned)
-# What is left in the environment of another account does no harm.
+# Leftover environment settings from another account are harmless.
 session = boto3.client(
     "iot", aws_secret_access_key=args.token, aws_access_key_id="boto", aws_session_token="left over"
 )

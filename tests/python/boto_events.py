@@ -1,4 +1,4 @@
-"""Registry events and connectivity, with the keys that `umbel dev` wrote down."""
+"""Registry events and connectivity, with the credentials that `umbel dev` saved."""
 
 import boto3
 from iot import args, refused

@@ -9,7 +9,7 @@ def names(call, member="thingGroups", name="groupName", **parameters):
     return [one[name] for one in everything(call, member, **parameters)]
 
 
-# Groups stand below each other.
+# Nested groups.
 properties = {"thingGroupDescription": "All floors", "attributePayload": {"attributes": {"street": "Main"}}}
 building = {
     "thingGroupName": "building",
@@ -59,7 +59,7 @@ assert names("list_thing_groups", parentGroup="building", recursive=False) == ["
 assert names("list_thing_groups", namePrefixFilter="ro") == ["room-1"]
 refused("ResourceNotFoundException", client.list_thing_groups, parentGroup="nothing")
 
-# Things are in groups because somebody says so.
+# Static group membership.
 for number in range(4):
     client.create_thing(thingName=f"lamp-{number}", thingTypeName="lamp")
 for _ in range(2):
@@ -89,7 +89,7 @@ for _ in range(2):
     client.remove_thing_from_thing_group(thingGroupName="building", thingName="lamp-0")
 assert things("building") == ["lamp-2"]
 
-# Or because they match a query.
+# Dynamic group membership, by query.
 make = client.create_dynamic_thing_group
 refused("InvalidQueryException", make, thingGroupName="odd", queryString="thingless:x")
 refused("InvalidRequestException", make, thingGroupName="odd", queryString="*", indexName="x")

@@ -7,7 +7,7 @@ for number in range(5):
     kind = "lamp" if number < 4 else "door"
     client.create_thing(thingName=f"thing-{number}", thingTypeName=kind, attributePayload=attributes)
 
-# Scripts set the index up, and wait for it.
+# Setup scripts enable the index and wait until it is ready.
 modes = {"thingIndexingMode": "REGISTRY_AND_SHADOW", "thingConnectivityIndexingMode": "STATUS"}
 client.update_indexing_configuration(thingIndexingConfiguration=modes)
 assert client.describe_index(indexName="AWS_Things")["indexStatus"] == "ACTIVE"

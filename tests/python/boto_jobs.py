@@ -57,7 +57,7 @@ def a_job_runs_to_its_end() -> None:
     assert "jobDocument" not in device.describe_job_execution(thingName="door-9", jobId="$next", includeJobDocument=False)["execution"]
     begun = device.start_next_pending_job_execution(thingName="door-9", statusDetails={"step": "1"}, stepTimeoutInMinutes=5)
     assert json.loads(begun["execution"]["jobDocument"]) == json.loads(DOCUMENT)
-    # One path, two calls.
+    # The data plane and control plane operations share one URL path.
     assert gateway.describe_job_execution(**own)["execution"]["statusDetails"] == {"step": "1"}
     seen = boto3.client("iot", config=with_certificate).describe_job_execution(**own)["execution"]
     assert seen["statusDetails"] == {"detailsMap": {"step": "1"}} and 0 < seen["approximateSecondsBeforeTimedOut"] <= 300, seen

@@ -1,4 +1,4 @@
-"""Policies over the control plane: their versions, the certificates that have them, and what those may do."""
+"""Policies in the control plane API: versions, attachment to certificates, and the resulting permissions."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def names(policies):
     return [policy["policyName"] for policy in policies]
 
 
-# Made, shown, listed.
+# Create, get and list.
 made = client.create_policy(policyName="lamps", policyDocument=allowing("1"))
 assert made["policyVersionId"] == "1" and made["policyArn"].endswith(":policy/lamps"), made
 taken = refused("ResourceAlreadyExistsException", client.create_policy, policyName="lamps", policyDocument=allowing("2"))
@@ -40,7 +40,7 @@ assert names(everything("list_policies", "policies")) == ["doors", "gates", "lam
 assert names(everything("list_policies", "policies", ascendingOrder=True)) == ["lamps", "doors", "gates"]
 
 
-# Versions: five, and no number twice.
+# At most five versions. Version numbers are never reused.
 def versions():
     listed = client.list_policy_versions(policyName="lamps")["policyVersions"]
     return {one["versionId"]: one["isDefaultVersion"] for one in listed}
@@ -68,7 +68,7 @@ refused("ResourceNotFoundException", client.get_policy_version, policyName="lamp
 refused("MalformedPolicyException", client.create_policy_version, policyName="lamps", policyDocument="{}")
 refused("DeleteConflictException", client.delete_policy, policyName="lamps")
 
-# A device that may do what its certificate has.
+# A device gets its permissions from the policies attached to its certificate.
 for thing in ["lamp", "6", "doors", "gates"]:
     client.create_thing(thingName=thing)
 keys = client.create_keys_and_certificate(setAsActive=True)
@@ -92,7 +92,7 @@ device = boto3.client(
 
 
 def reads():
-    """The things whose shadows the device may ask for."""
+    """Returns the things whose shadows the device may read."""
 
     def may(thing):
         try:
@@ -122,7 +122,7 @@ refused("ResourceNotFoundException", client.attach_policy, policyName="lamps", t
 group = arn.split(":cert/")[0] + ":thinggroup/lamps"
 refused("ResourceNotFoundException", client.attach_policy, policyName="lamps", target=group)
 
-# It has those of its groups, too, and of the groups above them.
+# The device also inherits the policies of its groups and their ancestors.
 client.create_thing_group(thingGroupName="lamps")
 hall = client.create_thing_group(thingGroupName="hall", parentGroupName="lamps")["thingGroupArn"]
 for policy in ["gates", "doors", "doors"]:
@@ -139,7 +139,7 @@ assert reads() == ["6", "doors"], reads()
 for policy in ["gates", "doors"]:
     client.detach_policy(policyName=policy, target=group)
 
-# What changes holds for the next request.
+# A policy change applies to the next request.
 client.set_default_policy_version(policyName="lamps", policyVersionId="1")
 assert reads() == ["doors"], reads()
 for number in ["2", "3", "4", "6"]:
@@ -148,7 +148,7 @@ refused("DeleteConflictException", client.delete_policy, policyName="lamps")
 client.detach_principal_policy(policyName="doors", principal=arn)
 assert reads() == [], reads()
 
-# In the order in which scripts clean up.
+# Delete in the order that cleanup scripts use.
 client.update_certificate(certificateId=name, newStatus="INACTIVE")
 client.detach_thing_principal(thingName="lamp", principal=arn)
 refused("DeleteConflictException", client.delete_certificate, certificateId=name)

@@ -35,7 +35,7 @@ def file(name, text):
     return path
 
 
-# Made once, changed, shown.
+# Create, update and describe.
 lamps = {"templateName": "lamps", "templateBody": of_fleet("lamp-"), "provisioningRoleArn": ROLE}
 made = client.create_provisioning_template(**lamps, description="Lamps", enabled=True, tags=[{"Key": "a", "Value": "1"}])
 assert client.list_tags_for_resource(resourceArn=made["templateArn"])["tags"] == [{"Key": "a", "Value": "1"}]
@@ -62,7 +62,7 @@ names = [one["templateName"] for one in everything("list_provisioning_templates"
 assert names == ["doors", "lamps"], names
 
 
-# Versions: five at most, no number twice, and the default stays.
+# At most five versions. Version numbers are never reused, and the default version cannot be deleted.
 def versions():
     pages = everything("list_provisioning_template_versions", "versions", templateName="lamps")
     return [(one["versionId"], one["isDefaultVersion"]) for one in pages]
@@ -87,7 +87,7 @@ shown = client.describe_provisioning_template(templateName="lamps")
 assert (shown["defaultVersionId"], shown["templateBody"]) == (6, of_fleet("f-")), shown
 
 
-# A claim brings devices in by its template and no other, and is on no list.
+# A claim certificate provisions devices only with its own template, and does not appear in listings.
 def asked(topic, payload, claim, answer="accepted"):
     topic = f"$aws/{topic}"
     pair = ["--cert", file("claim.pem", claim["certificatePem"])]
@@ -113,7 +113,7 @@ assert other["errorCode"] == "AccessDenied", other
 refused("ResourceNotFoundException", client.create_provisioning_claim, templateName="nothing")
 
 
-# RegisterThing: with a request, with a certificate that is known, and what is in the way.
+# RegisterThing: with a CSR, with a registered certificate, and with conflicts.
 def registered(certificate, **parameters):
     wanted = {name: {"Type": "String"} for name in parameters}
     return {"templateBody": document({"Ref": "Name"}, certificate, **wanted), "parameters": parameters}

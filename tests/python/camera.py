@@ -1,4 +1,4 @@
-"""A camera as it is on the wire, a node that can be killed, and a stand-in for Telegram: for `cameras.py`."""
+"""Helpers for `cameras.py`: a protocol-level camera simulator, a killable node, and a mock Telegram server."""
 
 import http.client
 import io
@@ -112,7 +112,7 @@ class Dev:
         return self.tls.wrap_socket(socket.create_connection((host, int(port)), PATIENCE), server_hostname=host)
 
     def event(self, event: str, has: str = "event_id", node: int = 0) -> Json:
-        """The one event of this id, once it has something."""
+        """Waits until the only event with this ID has the field `has`, and returns the event."""
 
         def look() -> Json | None:
             found = self.api("GET", f"/api/events?event_id={event}", node=node).json()
@@ -122,7 +122,7 @@ class Dev:
         return eventually(f"{event} has {has}", look)
 
     def files(self) -> list[Path]:
-        """Those of media, but for the store's own notes."""
+        """Returns the media files, without the store's metadata files."""
         found = [Path(folder, name) for folder, _, names in os.walk(self.data / "state/media") for name in names]
         return sorted(path for path in found if len(path.name) >= 32 and path.parent.name != "pending")
 
@@ -132,7 +132,7 @@ class Camera:
         self.dev, self.id, self.commands = dev, id, Inbox()
 
     def connect(self, node: int = 0) -> None:
-        """Fetches what it needs, connects with a will, and subscribes."""
+        """Fetches the connection settings, connects with a last will, and subscribes."""
         self.mqtt = self.dev.port("GET", f"/hivecam/{self.id}", node=node).json()["mqtt"]
         self.credentials = self.dev.port("GET", f"/hivecam/cert/{self.id}", node=node).json()
         pair = self.dev.folder / "mqtt.pem"
@@ -156,7 +156,7 @@ class Camera:
         assert not self._acks.take("SUBACK").is_failure
 
     def cut(self) -> None:
-        """Hangs up without DISCONNECT."""
+        """Closes the connection without DISCONNECT."""
         self._paho.socket().shutdown(socket.SHUT_RDWR)
         self._paho.loop_stop()
 
@@ -171,7 +171,7 @@ class Camera:
         self.publish("publish", "/activity/start", {"eventId": event, "activityType": kind, **more})
 
     def command(self, name: str) -> Json:
-        """The next command, which has to be this one."""
+        """Returns the next command, and asserts that it has this name."""
         topic, said = self.commands.take(name)
         assert topic == f"prod/honeycomb/{self.id}/{name}", (topic, said)
         return said
@@ -181,7 +181,7 @@ class Camera:
         return urlsplit(self.dev.port("POST", "/fileservice/presignedUploadUrl", wish, node=node).json()["url"]).path
 
     def put(self, event: str, file: bytes, category: str = "activity", node: int = 0) -> Answer:
-        """Asks the first node for an address, and uses it at any."""
+        """Gets an upload URL from the first node, and uploads to the given node."""
         headers = {"x-amz-meta-sourceId": self.id, "x-amz-meta-eventId": event, "x-amz-meta-activityType": "MOTION_ALL"}
         return self.dev.port("PUT", self.presign(f"{event}-1-0.zip", category), file, headers, node)
 
@@ -195,7 +195,7 @@ def new_event() -> str:
 
 
 class Telegram:
-    """Remembers each call with its members, and refuses those for which `refusals` has a word."""
+    """Records each call with its fields. Rejects calls that match a key of `refusals`."""
 
     def __init__(self) -> None:
         self.calls: list[Json] = []

@@ -1,4 +1,4 @@
-"""Cameras of the profile `hive-cam`, with OpenSSL and Paho: `cameras.py UMBEL STORY`."""
+"""Tests the `hive-cam` profile with OpenSSL and Paho: `cameras.py UMBEL SCENARIO`."""
 
 import json
 import os
@@ -23,7 +23,7 @@ ID = "5D0A41C7E2B94F3688A1C07F4E9B2D16"
 
 
 def listed(dev: Dev, **wanted: str) -> Json:
-    """The camera on the dashboard, once it is as wanted."""
+    """Waits until the camera's dashboard entry has the expected fields, and returns it."""
     found = lambda: [one for one in dev.api("GET", "/api/cameras").json() if {"id": ID, **wanted}.items() <= one.items()]
     return eventually(f"the camera has {wanted}", found)[0]
 
@@ -53,7 +53,7 @@ def walk_through(dev: Dev) -> None:
     camera, telegram = Camera(dev, ID), Telegram()
     telegram.join(dev)
 
-    # 1. The configuration, over TLS 1.2 and with the certificate checked for the bare address.
+    # 1. Fetch the configuration over TLS 1.2, verifying the certificate against the IP address.
     with dev.socket() as connection:
         assert connection.version() == "TLSv1.2"
     assert dev.port("GET", "/health").json() == {"status": "healthy", "service": "config_server"}
@@ -71,7 +71,7 @@ def walk_through(dev: Dev) -> None:
         "certificateServerUrl": here,
     }
 
-    # 2. The certificate, and MQTT with it.
+    # 2. Fetch the certificate, and use it for MQTT.
     camera.connect()
     given = camera.credentials
     assert [given[name] for name in ("certificatePem", "privateKey", "caCertificate")] == [given[name] for name in ("clientCert", "clientKey", "caCert")]
@@ -79,14 +79,14 @@ def walk_through(dev: Dev) -> None:
     shown = subprocess.run(["openssl", "x509", "-noout", "-text"], input=given["clientCert"], text=True, capture_output=True, check=True).stdout
     assert "rsaEncryption" in shown and "2048 bit" in shown and re.search("CN ?= ?camera_client", shown), shown
 
-    # 3. Connected, and said once.
+    # 3. Repeated connection messages cause one notification.
     camera.hello()
     camera.hello()
     listed(dev, connection_status="connected", firmware_version="V117", ip="192.0.2.41", name=ID)
     telegram.about("Camera Online", 1)
     dev.api("PATCH", f"/api/v1/devices/{ID}", {"attributes": {"name": "Front_door *1*"}}).json()
 
-    # 4. The mode.
+    # 4. Set the mode.
     done = dev.api("POST", f"/api/control/mode/{ID}/armed").json()
     assert (done["success"], done["topic"]) == (True, f"prod/honeycomb/{ID}/system/setmode"), done
     said = camera.command("system/setmode")
@@ -99,7 +99,7 @@ def walk_through(dev: Dev) -> None:
     refused = dev.api("POST", f"/api/control/mode/{ID}/asleep").json(400)
     assert refused["success"] is False and "PRIVACY" in refused["error"], refused
 
-    # 5. A picture in time. Whether it was depends on this machine.
+    # 5. A prompt thumbnail. Whether it meets the deadline depends on the speed of this machine.
     prompt, began = new_event(), time.monotonic()
     camera.start(prompt, "MOTION_SMART", timestamp="2026-12-05T19:51:40+09:00", confidence=0.87)
     camera.upload(prompt, THUMBNAIL)
@@ -113,7 +113,8 @@ def walk_through(dev: Dev) -> None:
     assert (ended["start_timestamp"], ended["duration_seconds"], ended["duration_str"], ended["confidence"]) == (1796467900, 21, "21s", 0.87)
     assert dev.api("GET", ended["thumbnail_url"]).body == JPEG
 
-    # 6. A late one. Meanwhile: sound is switched off, and Telegram wants one message to wait and cannot read another's picture.
+    # 6. A late thumbnail. Meanwhile, sound is disabled, and Telegram rate-limits one message and rejects another's
+    # image.
     late, sound, slow, unread = (new_event() for _ in range(4))
     telegram.refusals[slow] = (429, {"ok": False, "parameters": {"retry_after": 1}})
     telegram.refusals[unread] = (400, {"ok": False, "description": "Bad Request: IMAGE_PROCESS_FAILED"})
@@ -126,7 +127,7 @@ def walk_through(dev: Dev) -> None:
     has_picture_later(telegram, late)
     assert (telegram.methods(slow, 1), telegram.methods(unread, 1)) == (["sendPhoto"], ["sendMessage"])
 
-    # 7. The recording before its event.
+    # 7. A recording arrives before its event.
     early = new_event()
     camera.upload(early, RECORDING)
     camera.start(early, "AUDIO", timestamp=1796467000)
@@ -134,17 +135,17 @@ def walk_through(dev: Dev) -> None:
     assert (whole["activity_type"], whole["start_timestamp"], whole["upload_status"]) == ("AUDIO", 1796467000, "completed"), whole
     assert (whole["recording_filename"], whole["recording_url"]) == (f"{early}-1-0.zip", f"/api/media/playlist/{early}.m3u8"), whole
 
-    # 8. It plays.
+    # 8. Playback.
     plays(dev, early)
     assert "error" in dev.api("GET", f"/api/media/thumbnail/{early}").json(404)
 
-    # 9. The will. Telegram defers its message, which must still arrive before that of the next connect.
+    # 9. The last will. Telegram defers the offline notification, which must still arrive before the next online one.
     telegram.refusals["Camera Offline"] = (429, {"ok": False, "parameters": {"retry_after": 2}})
     camera.cut()
     listed(dev, connection_status="disconnected")
     eventually("Telegram defers the message", lambda: not telegram.refusals)
 
-    # 10. The mode is restored once: the next command is another.
+    # 10. The mode is restored only once, so the next command is the reboot.
     camera.connect()
     camera.hello()
     said = camera.command("system/setmode")
@@ -153,7 +154,7 @@ def walk_through(dev: Dev) -> None:
     camera.command("system/reboot")
     assert ".." in camera.put(new_event(), archive(("../x", b"x"), ("720p/1.ts", b"a"))).json(400)["error"]
 
-    # A type that only the request for an address names is found, and told.
+    # An activity type that appears only in the upload URL request is detected and included in the notification.
     quiet = new_event()
     wish = {"fileName": f"{quiet}-1-1.zip", "metadata": {"x-amz-meta-sourceId": ID, "x-amz-meta-activityType": "MOTION_SMART"}}
     assert dev.port("PUT", dev.port("POST", "/fileservice/presignedUploadUrl", wish).json()["url"], THUMBNAIL).status == 200
@@ -184,7 +185,7 @@ def settings(dev: Dev, camera: Camera) -> None:
 
 
 def rights(dev: Dev, event: str) -> None:
-    """Changes are audited; nothing without a login, and nothing of another site's cameras."""
+    """Changes are audited. Access requires a login, and excludes the cameras of other sites."""
     login = dev.secure("POST", "/api/v1/login", {"name": "admin", "password": (dev.data / "admin-password").read_text().strip()})
     admin = {"Cookie": login.headers["Set-Cookie"].split(";")[0], "X-CSRF-Token": login.json()["csrf"]}
     entries = dev.secure("GET", f"/api/v1/audit?device={ID}", **admin).json()["items"]
@@ -206,7 +207,7 @@ def rights(dev: Dev, event: str) -> None:
 
 
 def bomb(claimed: int) -> bytes:
-    """A segment of 3 GiB in 3 MB, in an archive that claims a size for it."""
+    """A zip bomb: a 3 GiB segment compressed to 3 MB, with `claimed` as its declared size."""
     deflate = zlib.compressobj(9, wbits=-15)
     data = (deflate.compress(bytes(1 << 20)) + deflate.flush(zlib.Z_FULL_FLUSH)) * 3072 + deflate.flush()
     name = b"1080p/1.ts"
@@ -216,7 +217,7 @@ def bomb(claimed: int) -> bytes:
 
 
 def form(dev: Dev, file: bytes, status: int = 200, **fields: str) -> Json:
-    """With the file before the fields that say whose it is."""
+    """Posts a form in which the file precedes the fields that identify its owner."""
     parts = [b'name="file"; filename="clip.zip"\r\n\r\n' + file, *(f'name="{name}"\r\n\r\n{text}'.encode() for name, text in fields.items())]
     body = b"".join(b"--fence\r\nContent-Disposition: form-data; " + part + b"\r\n" for part in parts) + b"--fence--\r\n"
     return dev.port("POST", "/hivecam/upload", body, {"Content-Type": "multipart/form-data; boundary=fence"}).json(status)
@@ -244,7 +245,7 @@ def files(dev: Dev) -> None:
     endless = dev.port("POST", "/hivecam/upload", bytes(3 << 20), {"Content-Type": "multipart/form-data; boundary=fence"})
     assert "beside its file" in endless.json(413)["error"]
 
-    # Half an upload leaves nothing, and its address can be used again: once.
+    # A partial upload stores nothing, and its URL stays valid for one complete upload.
     path = camera.presign(f"{event}-1-0.zip")
     head = f"PUT {path} HTTP/1.1\r\nHost: camera\r\nContent-Length: %d\r\n%s\r\n".encode()
     with dev.socket() as connection:
@@ -264,7 +265,7 @@ def files(dev: Dev) -> None:
     for other, status in ((fresh.replace(ID, "A" * 32), 403), (fresh.replace("a.zip", "b.zip"), 403), (fresh.replace("a.zip", "%2e%2e%2fa.zip"), 400)):
         assert dev.port("PUT", other, RECORDING).status == status, other
 
-    # The same again is a double; names and ids stay text.
+    # A repeated upload is a duplicate. Names and IDs are treated as plain text.
     camera.upload(event, RECORDING)
     eventually("one file", lambda: len(dev.files()) == 1)
     odd = "../Tür 玄関/1"
@@ -281,7 +282,7 @@ def files(dev: Dev) -> None:
         assert dev.port("GET", f"/hivecam/cert/{name}").status == 404 and form(dev, JPEG, 404, cameraId=name)
     lamp.close()
 
-    # A recording that contradicts its event is not lost, and each camera is shown its own.
+    # A recording that conflicts with its event is kept, and each camera lists its own recording.
     for _ in range(2):
         camera.upload("by-form", archive(("aes.key", KEY[::-1]), ("720p/2.ts", b"other")))
     assert [dev.api("GET", f"/api/media/key/{name}?t=1").body for name in ("by-form", "by-form-2")] == [KEY, KEY[::-1]]
@@ -290,7 +291,7 @@ def files(dev: Dev) -> None:
     (other,) = dev.api("GET", "/api/events?camera_id=OTHER").json()
     assert b"/by-form/10.ts?camera_id=OTHER" in dev.api("GET", other["recording_url"]).body
 
-    # An event that only its camera calls old stays. Those that are old go with their files.
+    # Cleanup keeps an event that is old only by the camera's clock. It deletes expired events with their files.
     camera.connect()
     camera.start(event, timestamp=int(time.time()) - 3 * 86400)
     cleanup = lambda status=200, **wish: dev.api("POST", "/api/admin/cleanup", wish).json(status)
@@ -335,7 +336,7 @@ def kills(dev: Dev) -> None:
     with dev.socket() as connection:
         assert connection.version() == "TLSv1.3"
 
-    # Only cameras on the list get the key; one that is revoked has a successor.
+    # Only listed cameras get the key. A revoked certificate is replaced.
     for path in ("/hivecam/STRANGER", "/hivecam/cert/STRANGER"):
         assert dev.port("GET", path).json(404)["error"]
     assert form(dev, JPEG, 404, cameraId="STRANGER")
@@ -369,7 +370,7 @@ def cluster(dev: Dev) -> None:
     has_picture_later(telegram, late)
     assert (telegram.methods(prompt, 1), telegram.methods("Camera Online", 1)) == (["sendPhoto"], ["sendMessage"])
 
-    # The event outlives the node of its files.
+    # The event survives the loss of the node that stores its files.
     os.kill(dev.nodes[2]["pid"], signal.SIGKILL)
     eventually("the event is there", lambda: dev.api("GET", f"/api/media/playlist/{prompt}.m3u8").status == 200)
     eventually("its file is away", lambda: "does not answer" in dev.api("GET", f"/api/media/segment/{prompt}/2.ts").json(503)["error"])

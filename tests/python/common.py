@@ -1,4 +1,4 @@
-"""Arguments of every client script, and patience."""
+"""Command-line arguments and wait helpers that all client scripts share."""
 
 import argparse
 import threading
@@ -17,7 +17,7 @@ def arguments():
 
 
 def eventually(what: str, look: Callable[[], Any], patience: float = PATIENCE) -> Any:
-    """Looks until something is found."""
+    """Polls `look` until it returns a result."""
     deadline = time.monotonic() + patience
     while not (found := look()):
         assert time.monotonic() < deadline, f"did not happen: {what}"

@@ -1,4 +1,4 @@
-"""A camera with RSA keys asks for its identity in the order of the AWS IoT Device Client, and renews it the same way."""
+"""Provisions and renews a camera with RSA keys, using the request sequence of the AWS IoT Device Client."""
 
 import os
 import subprocess
@@ -34,7 +34,7 @@ def provision(client: Client, pair: str, serial: str, answer: str = "accepted") 
     return told
 
 
-# It connects under the name that it is going to have, and keeps its session.
+# The device connects with its future name as the client ID, and keeps its session.
 assert provision(connect("lamp-1", "factory/batch-7"), "first", "1")["thingName"] == "lamp-1"
 other = provision(connect("lamp-1", "first"), "other", "2", "rejected")
 assert (other["statusCode"], other["errorCode"]) == (403, "AccessDenied") and "lamp-1" in other["errorMessage"], other

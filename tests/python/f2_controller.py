@@ -1,4 +1,4 @@
-"""An F2 controller on Paho that does what its standard input says, and prints what happens to it; JSON, a line each."""
+"""Simulates an F2 controller with Paho. Reads commands from standard input and prints events, both as JSON lines."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""boto3's iot client, unmodified: all that it knows of us is in its environment."""
+"""boto3's iot client, unmodified and configured only through environment variables."""
 
 import os
 from typing import Any
@@ -35,7 +35,7 @@ def refused(exception, call, **parameters):
 
 
 def signed_by(token: str, service: str = "iot") -> Any:
-    """A client with fewer rights: `viewer` only looks, `doors` is for devices of the type `door`."""
+    """Returns a client with fewer permissions: `viewer` is read-only, and `doors` is scoped to the type `door`."""
     return boto3.client(service, aws_access_key_id=token, aws_secret_access_key=getattr(args, token))
 
 
@@ -45,6 +45,6 @@ def forbidden(call: Any, **parameters: Any) -> None:
 
 
 def everything(call, member, **parameters):
-    """All pages, each as small as can be."""
+    """Reads all pages with the smallest page size."""
     pages = client.get_paginator(call).paginate(PaginationConfig={"PageSize": 1}, **parameters)
     return [one for page in pages for one in page[member]]

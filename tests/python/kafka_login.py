@@ -20,7 +20,7 @@ PASSWORD = b"open sesame"
 API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE = 18, 17, 36
 AUTHENTICATION_FAILED = 58
 
-# Takes what the client says and yields what to answer; returns the last answer, or None for a wrong password.
+# Receives client messages and yields responses. Returns the final response, or None for a wrong password.
 Exchange = Generator[bytes, bytes, bytes | None]
 
 

@@ -1,4 +1,4 @@
-"""Measures what people and their definitions cost a node: python tests/python/measure_catalog.py target/release/umbel"""
+"""Measures the cost of users and catalog resources: python tests/python/measure_catalog.py target/release/umbel"""
 
 import http.client
 import json
@@ -18,7 +18,7 @@ CHANGES = 1_000
 
 
 class Node:
-    """A node of `umbel dev`, started from the file that it wrote."""
+    """A node started from the configuration file that `umbel dev` wrote."""
 
     def __init__(self, home):
         self.ports_file = f"{home}/ports.json"
@@ -75,7 +75,7 @@ def shown(times):
 
 
 def starts(node):
-    """The usual time of a start, and the memory a moment after."""
+    """Measures the typical startup time, and the memory use shortly after startup."""
     took, used = [], []
     for _ in range(STARTS):
         took.append(node.start())
@@ -111,7 +111,7 @@ def main():
         for kind, limit in (("groups", 100), ("sites", 100), ("groups", 1000), ("sites", 1000)):
             times = [ask(connection, "GET", f"/api/v1/{kind}?limit={limit}") for _ in range(PAGES)]
             print(f"a page of {limit} {kind}: {shown(times)}")
-        # The same change of a shadow, with an entry of the audit log and without.
+        # Compare the same shadow update with and without an audit log entry.
         aws = node.aws(home)
         shadow = "/api/v1/devices/lamp/shadows/$classic"
         with_entry, without = [], []

@@ -1,8 +1,9 @@
 """Measures revocation on three nodes, which it starts in a temporary folder.
 
-Devices with certificates of their own are revoked at a steady pace beside many idle sessions; what counts is the time from the first
-request to the end of the device's connection. With --restart, the node that leads the meta group gets this signal meanwhile and is
-started again, and its sessions move to the others. With --list it measures what so many revoked ids cost instead.
+Revokes devices with individual certificates at a steady rate, alongside many idle sessions. Reports the time from the
+first request until the device is disconnected. With --restart, the meta group's leader receives the given signal during
+the run and restarts, and its sessions move to the other nodes. With --list, measures the cost of that number of revoked
+IDs instead.
 """
 
 import argparse
@@ -30,7 +31,7 @@ AT_ONCE = 100
 
 
 def ask(api: http.client.HTTPConnection, method: str, path: str) -> Any:
-    """Asks until the cluster can answer, as whoever revokes a stolen device would."""
+    """Retries until the cluster is available, as an operator who revokes a stolen device would."""
     deadline = time.monotonic() + PATIENCE
     while True:
         api.request(method, f"/api/v1/{path}", "{}" if method == "POST" else None, {"Content-Type": "application/json"})
@@ -66,7 +67,7 @@ async def ended(connection: Connection) -> None:
 
 
 class Cluster:
-    """`umbel dev --nodes 3`, ended with `cleanup`."""
+    """Runs `umbel dev --nodes 3` until `cleanup` stops it."""
 
     def __init__(self, umbel: str, cleanup: contextlib.ExitStack) -> None:
         self.umbel, self.cleanup = umbel, cleanup

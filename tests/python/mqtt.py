@@ -1,4 +1,4 @@
-"""A Paho client that waits for each acknowledgement, for scripts that play a device or listen to events."""
+"""A Paho client that waits for each acknowledgment, for scripts that simulate a device or subscribe to events."""
 
 import json
 from typing import Any
@@ -8,7 +8,7 @@ from common import Inbox
 
 
 class Client:
-    """A connection over MQTT 3.1.1. `tls` is the files of authority, certificate and key."""
+    """An MQTT 3.1.1 connection. `tls` holds the paths of the CA, certificate and key."""
 
     def __init__(self, port: str, name: str, tls: tuple[str, str, str] | None = None, source: str = "") -> None:
         self._acks, self.messages = Inbox(), Inbox()

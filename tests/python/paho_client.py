@@ -1,4 +1,4 @@
-"""Paho for Python, MQTT 3.1.1 and 5, over mutual TLS or plain: what a general client expects of a broker."""
+"""Tests standard broker behavior with Paho for Python: MQTT 3.1.1 and 5, over mutual TLS or plain TCP."""
 
 import json
 import uuid
@@ -60,7 +60,7 @@ class Client:
         self.client.loop_stop()
 
     def drop(self):
-        """Ends without DISCONNECT."""
+        """Closes the connection without DISCONNECT."""
         self.client.loop_stop()
         self.client.socket().close()
 

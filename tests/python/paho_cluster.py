@@ -1,5 +1,4 @@
-"""A device on one node, an app on another, each with Paho: what the app wishes reaches the device, and what the device
-reports reaches the app."""
+"""A Paho device and a Paho app on different nodes: desired state reaches the device, and reported state the app."""
 
 import argparse
 import json
@@ -18,7 +17,7 @@ PATIENCE = 30
 
 
 def connect(client_id, port, filters, version):
-    """A client that is connected and subscribed, and the queue of what it receives."""
+    """Returns a connected, subscribed client and its queue of received messages."""
     received, subscribed = queue.Queue(), queue.Queue()
     client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, client_id, protocol=version)
     client.on_message = lambda _c, _u, message: received.put((message.topic, json.loads(message.payload)))

@@ -1,4 +1,4 @@
-"""Paho for Python over WebSocket: a message there and back, larger than one frame of a cautious server."""
+"""Paho for Python over WebSocket: round trip of a message that exceeds a conservative frame size limit."""
 
 import paho.mqtt.client as mqtt
 from common import Inbox, arguments

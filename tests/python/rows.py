@@ -1,4 +1,4 @@
-"""What the scripts that try the protocol of AWS IoT Core rule by rule share: a client that asks and hears everything, and REST."""
+"""Helpers for the AWS IoT Core conformance scripts: an MQTT client that records all messages, and a REST client."""
 
 import http.client
 import json
@@ -12,11 +12,11 @@ from paho.mqtt.properties import Properties
 
 
 class Refused(Exception):
-    """CONNACK with this code."""
+    """The broker rejected the connection with this CONNACK code."""
 
 
 class Client:
-    """Paho with inboxes instead of callbacks, and no reconnecting behind our back."""
+    """A Paho client with inboxes instead of callbacks, and without automatic reconnects."""
 
     def __init__(self, address, name, v5=True, tls=None, will=None, transport="tcp", expiry=None):
         self.messages, self.answers, self.v5, self.name = Inbox(), Inbox(), v5, name
@@ -48,7 +48,7 @@ class Client:
             properties.SessionExpiryInterval = expiry
             start = {"clean_start": False, "properties": properties}
         self.paho.connect("localhost" if tls else host, int(port), keepalive=600, **start)
-        # what is measured here is not Nagle's algorithm waiting for a delayed acknowledgement
+        # Keep delays from Nagle's algorithm and delayed ACKs out of the measurements.
         if transport == "tcp":
             self.paho.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.paho.loop_start()
@@ -61,7 +61,7 @@ class Client:
         return self.answers.take(f"{what} for {self.name}", lambda answer: answer[0] == what)[1]
 
     def subscribe(self, *filters, qos=1):
-        """The codes of the SUBACK."""
+        """Subscribes, and returns the SUBACK codes."""
         _, mid = self.paho.subscribe([(text, qos) for text in filters])
         return [code.value for code in self._answer(("sub", mid))]
 
@@ -69,7 +69,7 @@ class Client:
         self._answer(("un", self.paho.unsubscribe(list(filters))[1]))
 
     def publish(self, topic, payload=b"", retain=False, **properties):
-        """The code of the PUBACK."""
+        """Publishes, and returns the PUBACK code."""
         if self.v5:
             said = Properties(PacketTypes.PUBLISH)
             for name, value in properties.items():
@@ -81,14 +81,14 @@ class Client:
         return self._answer(("pub", info.mid)).value
 
     def send(self, topic, payload=b"", retain=False):
-        """Publishes without waiting for an answer."""
+        """Publishes without waiting for an acknowledgment."""
         self.paho.publish(topic, payload, qos=1, retain=retain)
 
     def take(self, topic):
         return self.messages.take(topic, lambda message: message.topic == topic)
 
     def heard(self):
-        """Everything that has come up to now, in order. A message to ourselves comes behind what was sent before."""
+        """Returns all messages so far, in order. A message to this client itself acts as a barrier."""
         marker = f"marker/{self.name}"
         if not getattr(self, "marked", False):
             assert self.subscribe(marker) == [1]
@@ -100,7 +100,7 @@ class Client:
         return messages[:-1]
 
     def closed(self):
-        """Waits until the server has ended the connection; the code of its DISCONNECT, if one came."""
+        """Waits until the server closes the connection. Returns the DISCONNECT code, if any."""
         code = self._answer("gone")
         self.paho.loop_stop()
         return code.value
@@ -111,7 +111,7 @@ class Client:
         self.paho.loop_stop()
 
     def drop(self):
-        """Ends without DISCONNECT."""
+        """Closes the connection without DISCONNECT."""
         self.paho.loop_stop()
         self.paho.socket().close()
 
@@ -125,7 +125,7 @@ class Rest:
         self.tls.load_cert_chain(tls[1], tls[2])
 
     def __call__(self, method, path, body=None):
-        """Status, error type, JSON."""
+        """Returns the status, the error type and the JSON body."""
         connection = http.client.HTTPSConnection(
             "localhost", self.port, context=self.tls, timeout=PATIENCE
         )
@@ -139,7 +139,7 @@ class Rest:
 
 
 class Rows:
-    """Judges every row, so that one run tells all that do not hold."""
+    """Runs every check, so that one run reports all failures."""
 
     def __init__(self):
         self.failed = []

@@ -1,4 +1,4 @@
-"""Policies: what a device with a certificate may do, and how the refusals look in MQTT 3.1.1 and 5."""
+"""Policies: the permissions of a device with a certificate, and authorization errors in MQTT 3.1.1 and 5."""
 
 import json
 
@@ -87,7 +87,7 @@ def of(name, topics):
 
 
 def others(topics):
-    """The same topics of a thing whose name only begins like ours, and of another."""
+    """Returns the same topics for a thing whose name has this thing's name as a prefix, and for an unrelated thing."""
     return of(f"{thing}2", topics) + of("other", topics)
 
 
@@ -130,7 +130,7 @@ def at_the_door():
             Client(args.mqtts, "other", v5=v5, tls=tls).close()
             rows.row("a certificate speaks for its own device only", False)
         except Refused as refused:
-            # Paho gives the 5 of MQTT 3.1.1 the number it has in MQTT 5
+            # Paho maps MQTT 3.1.1 return code 5 to its MQTT 5 reason code.
             rows.same(f"CONNACK, v5 {v5}", refused.args[0], 0x87)
         event = json.loads(watcher.take("$aws/events/presence/connect_failed/other").payload)
         rows.same("reason", event["connectFailureReason"], "AUTHORIZATION_FAILED")

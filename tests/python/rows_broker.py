@@ -165,7 +165,7 @@ def a_group_with_a_member_that_is_away():
 
 
 def limits():
-    """Limits, as far as we keep those of AWS."""
+    """The AWS limits that Umbel also enforces."""
     for v5 in (False, True):
         for name in ("$reserved", "x" * 129):
             try:
@@ -208,7 +208,7 @@ def text(value):
 
 
 def raw_connection(name, keep_alive=60):
-    """MQTT 3.1.1 as bytes, for what Paho would not send."""
+    """Opens a raw MQTT 3.1.1 connection, for packets that Paho would not send."""
     host, port = args.mqtt.rsplit(":", 1)
     wire = socket.create_connection((host, int(port)), PATIENCE)
     body = text(b"MQTT") + b"\x04\x02" + keep_alive.to_bytes(2, "big") + text(name.encode())

@@ -1,5 +1,7 @@
-"""The AWS data plane for a caller whose policy grants all: connections, retained messages and every header of Publish,
-with boto3, and what MQTT clients notice."""
+"""Tests the AWS data plane with boto3 and an allow-all policy.
+
+Covers connections, retained messages, every Publish header, and their effects on MQTT clients.
+"""
 
 import json
 

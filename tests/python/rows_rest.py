@@ -1,4 +1,4 @@
-"""The AWS data plane over HTTPS, with its errors, and what MQTT hears of it."""
+"""The AWS data plane over HTTPS, with its errors and the MQTT messages that it causes."""
 
 import json
 
@@ -94,7 +94,7 @@ def messages():
 
 
 def closed_doors():
-    """What a device's own policy does not grant is refused in AWS's words."""
+    """Requests that the device's policy does not allow fail with the same errors as on AWS."""
     for path in ("/retainedMessage", f"/retainedMessage/umbel/devices/{thing}/kept", "/connections/watcher"):
         seen = rest("GET", path)
         rows.row(f"{path}", seen[:2] == (403, "ForbiddenException") or seen[0] == 200, seen)

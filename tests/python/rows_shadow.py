@@ -23,7 +23,7 @@ def named(name, thing="thing"):
 
 
 def ask(shadow, operation, request=b""):
-    """What is answered, in order: the ends of the topics and the bodies."""
+    """Sends a request, and returns the topic suffix and body of each response, in order."""
     client.publish(f"{shadow}/{operation}", request)
     answers = []
     for message in client.heard():
@@ -54,7 +54,7 @@ def reported(state, **more):
 
 
 def life_of_a_shadow(kind, shadow, name):
-    """One shadow, from nothing to its second life."""
+    """The lifecycle of a shadow, from creation through deletion to re-creation."""
 
     def same(what, seen, wanted):
         rows.same(f"{kind}: {what}", seen, wanted)
@@ -121,7 +121,7 @@ def life_of_a_shadow(kind, shadow, name):
 
 
 def errors():
-    """Requests that are refused, and how."""
+    """Invalid requests and their error responses."""
     shadow = named("errors")
     deep = {"x": 1}
     for _ in range(12):
@@ -169,7 +169,7 @@ def errors():
 
 
 def merging():
-    """Before, change, after."""
+    """Merge cases: initial state, update and expected state."""
     a5 = {"a": {"b": {"c": {"d": {"e": 1}}}}}
     for before, change, after in [
         ({"a": {"b": 1, "c": 2}}, {"a": {"b": 3, "d": 4}}, {"a": {"b": 3, "c": 2, "d": 4}}),
@@ -216,7 +216,7 @@ def mirrors(state, metadata):
 
 
 def deltas():
-    """What `desired` and `reported` differ in."""
+    """Differences between `desired` and `reported`."""
     for want, have, difference in [
         ({"a": 1, "b": 2}, {"a": 1, "c": 3}, {"b": 2}),
         ({"a": {"b": 1, "c": 2}}, {"a": {"b": 1, "c": 3}}, {"a": {"c": 2}}),
@@ -254,7 +254,7 @@ def limits():
 
 
 def too_many_at_once():
-    """Ten requests of a thing in flight; the rest is refused, and every one is answered."""
+    """A thing can have ten requests in flight. Further requests are rejected, and every request gets a response."""
     shadow, requests = named("busy"), 60
     for n in range(requests):
         client.send(f"{shadow}/update", json.dumps(reported({"n": n}, clientToken=f"t{n}")))
@@ -275,7 +275,7 @@ def too_many_at_once():
 
 
 def reserved_topics():
-    """Who may say what."""
+    """Access rules for reserved topics."""
     base = classic("reserved")
     shared = named("s", "reserved")
     for shadow in (base, shared):

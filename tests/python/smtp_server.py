@@ -1,6 +1,7 @@
-"""A real mail server on loopback, with STARTTLS on one port and TLS on another, that wants a login and defers its first mail.
+"""A real SMTP server on loopback that requires authentication and defers the first message.
 
-Arguments: certificate, key, folder. It writes `ports.json` there, and `mail-N.json` for each mail as Python's parser reads it.
+It offers STARTTLS on one port and TLS on another. Arguments: certificate, key, folder. It writes `ports.json` to the
+folder, and `mail-N.json` for each message as parsed by Python.
 """
 
 import asyncio

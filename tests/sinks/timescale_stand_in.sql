@@ -1,4 +1,4 @@
--- Functions with the names and parameters of TimescaleDB 2, which note that they were called.
+-- Stubs with the signatures of TimescaleDB 2 functions. They record their calls.
 INSERT INTO pg_extension (oid, extname, extowner, extnamespace, extrelocatable, extversion)
 VALUES (4000000000, 'timescaledb', 'postgres'::regrole, 'public'::regnamespace, false, 'stand-in');
 

@@ -1,4 +1,4 @@
-"""The tests are for the installed wheel, and a node that `UMBEL` names: `bash .ci/wheel` makes the first."""
+"""Fixtures. The tests need the wheel that `bash .ci/wheel` installs, and the node binary in `UMBEL`."""
 
 import re
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ def token(node: Node) -> str:
 
 @pytest.fixture
 def name(request: pytest.FixtureRequest) -> str:
-    """For a device or a site of this test alone."""
+    """A device or site name that is unique to this test."""
     return re.sub(r"[^a-z0-9]+", "-", request.node.name.lower())[5:][-60:].strip("-")
 
 

@@ -1,4 +1,4 @@
-"""Real nodes, a line that can be cut, and a broker that answers as it is told."""
+"""Test helpers: real nodes, an interruptible TCP relay, and a mock broker."""
 
 import json
 import os
@@ -38,7 +38,7 @@ def run(*command: object, stdin: str = "") -> str:
 
 
 class Program:
-    """Python in a process of its own."""
+    """A Python subprocess."""
 
     def __init__(self, source: str, *arguments: object) -> None:
         command = [sys.executable, "-I", "-u", "-c", textwrap.dedent(source), *map(str, arguments)]
@@ -92,12 +92,12 @@ class Node:
         self.url = f"http://{self.at['http']}"
         self.api = f"https://{self.at['api']}"
         self.ca = self.at["ca"]
-        # A node whose ports the system chose does not tell devices that of MQTT.
+        # A node with ephemeral ports does not advertise its MQTT port to devices.
         self.where = {"server": self.api, "mqtt": self.at["mqtts"], "ca": self.ca}
         self.key = (self.data / ("node-1" if nodes > 1 else "") / "state/local-admin-token").read_text().strip()
 
     def close(self) -> None:
-        # Nothing of a test is worth a drain.
+        # Tests need no graceful shutdown.
         self.process.kill()
         for node in self.at.get("nodes", []):
             with suppress(ProcessLookupError):
@@ -106,7 +106,7 @@ class Node:
 
     def ask(self, method: str, path: str, body: object = None, url: str | None = None) -> tuple[int, Any]:
         data = None if body is None else json.dumps(body).encode()
-        # The key is that of the first node.
+        # The key belongs to the first node.
         headers = {"Content-Type": "application/json"} | ({} if url else {"Authorization": f"Bearer {self.key}"})
         request = urllib.request.Request(f"{url or self.url}/api/v1{path}", data, headers, method=method)
         try:
@@ -145,7 +145,7 @@ class Node:
 
 
 class Line:
-    """A TCP relay on loopback, to each of its targets in turn."""
+    """A TCP relay on loopback that picks its targets round-robin."""
 
     def __init__(self, *targets: str) -> None:
         self._targets = [("127.0.0.1", int(target.rpartition(":")[2])) for target in targets]
@@ -199,7 +199,7 @@ def _relay(source: socket.socket, sink: socket.socket) -> None:
 
 
 class ScriptedBroker(ThreadingHTTPServer):
-    """For answers that a sound node does not give: `answer(body)` is a status, a body and perhaps headers."""
+    """Mocks responses that a healthy node never sends. `answer(body)` returns status, body and optional headers."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Scripted)
@@ -209,7 +209,7 @@ class ScriptedBroker(ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def play(self, *answers: tuple[Any, ...]) -> None:
-        """Gives these answers, and the last one from then on."""
+        """Sends these responses in order, then repeats the last one."""
         left = list(answers)
         self.answer = lambda _: left.pop(0) if len(left) > 1 else left[0]
 

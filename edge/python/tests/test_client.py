@@ -17,7 +17,7 @@ from umbel_edge import Client, Door, Limits, Outcome, Queue, Secret, Status, pro
 
 @pytest.fixture
 def folder(node, name, token):
-    """That of a provisioned device."""
+    """The folder of a provisioned device."""
     facts = {"device_type": name}
     provision("device", Door.token(token), device_id=name, facts=facts, **node.where)
     return Path("device").absolute()
@@ -63,7 +63,7 @@ def test_a_queue_keeps_its_order_its_limits_and_its_dead_letters():
     assert (queue.retry_dead_letters(), len(queue), queue.clear_dead_letters()) == (1, 1, 0)
 
 
-def test_each_door_gives_an_identity(node, token):
+def test_each_provisioning_method_returns_an_identity(node, token):
     run(UMBEL, "ca", "--dir", "factory", "init", "--name", "Factory")
     run(UMBEL, "ca", "--dir", "factory", "issue", "batch", "--out", "factory")
     run(UMBEL, "ca", "--dir", "factory", "import", "factory", "--bootstrap", "--server", node.url, "--token", token)
@@ -122,7 +122,7 @@ def test_each_cause_has_its_exception(node, name, token):
             client.wait_connected(None)
 
 
-def test_a_device_sends_keeps_its_shadow_and_renews(node, name, folder):
+def test_a_device_sends_data_updates_its_shadow_and_renews_its_certificate(node, name, folder):
     client = Client(folder)
     client.on_delta(lambda delta: client.report(delta, shadow="light"), shadow="light")
     with client:
@@ -150,7 +150,7 @@ def test_a_device_sends_keeps_its_shadow_and_renews(node, name, folder):
     assert Status.read(folder).details["queue"]["items"] == len(client.queue) >= 1
 
 
-def test_a_configuration_that_does_harm_is_taken_back(node, name, folder):
+def test_an_unhealthy_configuration_is_rolled_back(node, name, folder):
     client = Client(folder, healthy_for=0, confirm_within=PATIENCE)
     applied = []
 
@@ -170,7 +170,7 @@ def test_a_configuration_that_does_harm_is_taken_back(node, name, folder):
         assert client.configuration().body["interval"] == 30
 
 
-def test_whatever_a_handler_does_its_execution_ends_and_the_next_one_runs(node, name, folder):
+def test_every_handler_outcome_completes_the_execution_and_the_next_one_runs(node, name, folder):
     client = Client(folder)
     actions = {
         "raise": (lambda: 1 / 0, "ZeroDivisionError"),
@@ -196,7 +196,7 @@ def test_whatever_a_handler_does_its_execution_ends_and_the_next_one_runs(node, 
         assert client.wait(PATIENCE)
 
 
-def test_the_interpreter_ends_cleanly_while_a_handler_runs_and_the_next_start_says_what_became_of_it(
+def test_exit_during_a_handler_is_clean_and_the_next_start_reports_the_outcome(
     node, name, folder
 ):
     source = """
@@ -224,7 +224,7 @@ def test_the_interpreter_ends_cleanly_while_a_handler_runs_and_the_next_start_sa
 
 
 @pytest.mark.parametrize("call", ["flush(None)", "request('GET', '/')"])
-def test_ctrl_c_ends_a_wait_and_other_threads_run_meanwhile(call):
+def test_waits_are_interruptible_by_ctrl_c_and_release_the_gil(call):
     source = f"""
         import sys, threading
         from umbel_edge import Client

@@ -11,13 +11,13 @@ NEEDED = {"device_id": "cam-001", "broker_url": "http://localhost:8080"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
-def test_the_example_holds_the_defaults_however_it_is_saved(encoding):
+def test_the_example_matches_the_defaults_in_every_encoding(encoding):
     Path("config.json").write_text(EXAMPLE.read_text(), encoding=encoding, newline="\r\n")
     assert load_config("config.json") == load_config(NEEDED)
     assert IoTClientConfig.from_config("config.json") == IoTClientConfig(**NEEDED)
 
 
-def test_values_count_as_people_type_them(tmp_path, caplog):
+def test_values_are_parsed_leniently(tmp_path, caplog):
     typed = NEEDED | {
         "DEV_MODE": "False",
         "db_path": "faces.db",
@@ -49,13 +49,13 @@ def test_values_count_as_people_type_them(tmp_path, caplog):
         (json.dumps(NEEDED | {"event_validation": {"consistency_threshold": 80}}).encode(), "from 0 to 1, not 80"),
     ],
 )
-def test_a_wrong_file_is_refused_with_its_cause(content, cause):
+def test_an_invalid_file_is_rejected_with_the_cause(content, cause):
     Path("config.json").write_bytes(content)
     with pytest.raises(ConfigError, match=f"config.json: .*{cause}"):
         load_config("config.json")
 
 
-def test_wrong_settings_are_refused_and_secrets_are_not_shown():
+def test_invalid_settings_are_rejected_without_revealing_secrets():
     for url in ("localhost:8080", "ftp://localhost", "http://", "http://localhost:x", "http://me:secret@localhost"):
         with pytest.raises(ValueError, match="broker_url") as refusal:
             IoTClientConfig("cam-1", url)
@@ -65,7 +65,7 @@ def test_wrong_settings_are_refused_and_secrets_are_not_shown():
     assert "secret" not in repr(config)
 
 
-def test_key_settings_count_at_the_top_too_unless_their_section_has_them(caplog):
+def test_top_level_settings_apply_unless_their_section_overrides_them(caplog):
     flat = {"confirmation_frames": "3", "cooldownSeconds": 7, "sync_interval_minutes": 2, "image_quality": 40}
     settings = load_config(NEEDED | flat | {"image_compression": {"quality": 50}})
     rules = settings["event_validation"]

@@ -42,7 +42,7 @@ def names_on_disk():
     return sum(file.read_bytes().count(b"Secret Name") for file in Path().glob("faces.db*"))
 
 
-def test_a_file_from_the_field_opens_whole_and_a_new_one_has_its_columns():
+def test_a_deployed_database_opens_without_loss_and_a_new_one_has_the_same_columns():
     with from_the_field() as old:
         columns = old.execute("PRAGMA table_info(enrolled_users)").fetchall()
     db = DatabaseManager("faces.db", dev_mode=True)
@@ -61,7 +61,7 @@ def test_a_file_from_the_field_opens_whole_and_a_new_one_has_its_columns():
 
 @pytest.mark.parametrize("journal", ["DELETE", "WAL"])
 @pytest.mark.parametrize("left", [10, 0])
-def test_production_leaves_no_name_in_any_byte(journal, left):
+def test_production_mode_erases_all_names_from_the_file(journal, left):
     with from_the_field(journal) as old:
         old.execute("DELETE FROM enrolled_users WHERE id > ?", (left,))
         assert names_on_disk() > left
@@ -76,7 +76,7 @@ def test_production_leaves_no_name_in_any_byte(journal, left):
         assert names_on_disk() == 0
 
 
-def test_vectors_of_any_type_are_stored_as_float32_and_others_are_refused():
+def test_numeric_vectors_are_stored_as_float32_and_invalid_ones_are_rejected():
     db = DatabaseManager("faces.db")
     for vector in (VECTOR.astype(">f8"), VECTOR.tolist(), VECTOR[np.newaxis], np.repeat(VECTOR, 2)[::2]):
         assert db.upsert_enrollment("EMP-1", vector, "ArcFace", sync_version=np.int64(3))
@@ -112,7 +112,7 @@ def test_settings_and_local_events_are_read_back():
     assert [event.transmitted for event in db.get_recent_events(user_id="A")] == [True]
 
 
-def test_a_file_that_is_no_database_is_named_and_left_alone():
+def test_a_file_that_is_not_a_database_is_reported_and_left_unchanged():
     Path("faces.db").write_text("user_id,name\n" * 100)
     with pytest.raises(sqlite3.DatabaseError, match=r"faces\.db: file is not a database"):
         DatabaseManager("faces.db").initialize()
@@ -121,7 +121,7 @@ def test_a_file_that_is_no_database_is_named_and_left_alone():
 
 @pytest.mark.parametrize("dev_mode", [True, False])
 @pytest.mark.parametrize("page", [0, 1])
-def test_a_damaged_file_begins_anew_and_is_kept_only_in_development(page, dev_mode):
+def test_a_corrupt_file_is_replaced_and_kept_only_in_development_mode(page, dev_mode):
     DatabaseManager("faces.db", dev_mode=True).bulk_upsert_enrollments(
         (f"EMP-{n}", VECTOR, "M", None, "Secret Name", n) for n in range(1, 9)
     )

@@ -1,4 +1,4 @@
-"""The examples of the manual run as they are printed, with the addresses of a test's node."""
+"""Runs the manual's examples, changing only the addresses to those of a test node."""
 
 import re
 import signal
@@ -28,7 +28,7 @@ def test_the_packages_come_from_the_wheel_with_their_types():
     run(sys.executable, "-I", "-c", "import sys, umbel_edge; assert 'numpy' not in sys.modules")
 
 
-def test_the_device_of_the_manual_works_until_ctrl_c(node, token, monkeypatch):
+def test_the_device_example_runs_until_ctrl_c(node, token, monkeypatch):
     monkeypatch.setenv("UMBEL_TOKEN", token)
     [example] = [text for text in examples("docs/python.md", node) if "from umbel_edge" in text]
     with Program(example) as program:
@@ -39,7 +39,7 @@ def test_the_device_of_the_manual_works_until_ctrl_c(node, token, monkeypatch):
     assert errors.endswith("KeyboardInterrupt\n")
 
 
-def test_the_face_recognition_of_the_manual_works(node):
+def test_the_face_recognition_example_runs(node):
     node.call("PUT", "/devices/cam-001", {"site": "hq"})
     pages = examples("docs/python.md", node) + examples("edge/python/README.md", node)
     with Program("\n".join(text for text in pages if "from iot_integration" in text)) as program:

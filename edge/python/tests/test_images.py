@@ -49,18 +49,18 @@ def test_frames_of_each_kind_keep_their_colour(frame, colour):
         ([10, 10, 0, 0], (320, 240)),
     ],
 )
-def test_the_face_is_cut_out_with_a_margin_as_far_as_the_frame_goes(box, size):
+def test_the_face_is_cropped_with_a_margin_clamped_to_the_frame(box, size):
     assert opened(compress_image_for_event(BLUE, face_bbox=box)).size == size
 
 
-def test_quality_is_lowered_until_it_fits_and_no_further_than_twenty():
+def test_quality_is_lowered_until_the_image_fits_but_not_below_twenty():
     noise = np.random.default_rng(1).integers(0, 256, (320, 320, 3), dtype=np.uint8)
     for kilobytes in (50, 30):
         assert 0.6 * kilobytes < len(base64.b64decode(compress_image_for_event(noise, kilobytes))) / 1024 <= kilobytes
     assert compress_image_for_event(noise, 1) == compress_image_for_event(noise, 500, initial_quality=20)
 
 
-def test_what_is_no_picture_gives_none_and_a_cause(caplog):
+def test_an_invalid_image_returns_none_and_logs_the_cause(caplog):
     for frame in (None, np.zeros((0, 0, 3), np.uint8), np.zeros((3, 48, 64), np.uint8), "frame.jpg"):
         assert compress_image_for_event(frame) is None
     assert compress_image_for_event(BLUE, face_bbox=[1, 2, 3]) is None

@@ -58,7 +58,7 @@ def test_a_provisioned_device_needs_no_key(node, name, token):
     assert "key_passphrase" in locked.last_sync_error
 
 
-def test_events_outlast_an_outage_and_a_kill_and_arrive_once_in_their_order(node, device):
+def test_events_survive_an_outage_and_a_kill_and_arrive_once_in_order(node, device):
     source = """
         import sys
         from iot_integration import *
@@ -92,7 +92,7 @@ def test_events_of_an_unknown_device_wait_until_it_is_registered(node, name):
     assert [stored["id"] for stored in node.events(name)] == ["early"]
 
 
-def test_an_event_that_the_node_refuses_holds_no_other_up(node, device):
+def test_a_rejected_event_does_not_block_other_events(node, device):
     client = hasty(device, node.url)
     failed = []
     client.on_event_failed = lambda event_id, _: failed.append(event_id)
@@ -105,7 +105,7 @@ def test_an_event_that_the_node_refuses_holds_no_other_up(node, device):
     assert failed == [json.loads(dead.entry.payload)["event_id"] for dead in client.queue.dead_letters()] == [".."]
 
 
-def test_batches_leave_when_they_are_full_and_the_rest_at_the_end(broker):
+def test_full_batches_are_sent_immediately_and_the_rest_on_stop(broker):
     client = IoTClient(IoTClientConfig("cam-1", broker.url + "/iot-broker/", "key", batch_timeout_ms=3_600_000))
     client.start()
     with ThreadPoolExecutor(4) as pool:
@@ -118,14 +118,14 @@ def test_batches_leave_when_they_are_full_and_the_rest_at_the_end(broker):
     assert (headers["X-Device-ID"], headers["Authorization"], body["device_id"]) == ("cam-1", "Bearer key", "cam-1")
 
 
-def test_a_lonely_event_leaves_after_the_batch_timeout(broker):
+def test_a_single_event_is_sent_after_the_batch_timeout(broker):
     with hasty("cam-1", broker.url, batch_timeout_ms=100) as client:
         client.send_event(event("e"))
         eventually("it comes", lambda: broker.requests)
     assert broker.requests[0][1]["Authorization"] is None
 
 
-def test_no_answer_that_is_not_about_the_event_loses_it(broker):
+def test_an_error_unrelated_to_the_event_keeps_it_queued(broker):
     answers = [(503, {}, ("Retry-After", "0")), (401, {}), (400, b"plain HTTP"), (302, {}, ("Location", "/login"))]
     portals = [(200, body) for body in (b"\xef\xbb\xbf<html>", b"Please log in", {"success": False})]
     broker.play(*answers, *portals, (204, b""))
@@ -135,7 +135,7 @@ def test_no_answer_that_is_not_about_the_event_loses_it(broker):
     assert broker.batches() == [["e"]] * 8
 
 
-def test_a_line_too_slow_for_a_batch_gets_smaller_ones(broker):
+def test_a_slow_link_reduces_the_batch_size(broker):
     broker.answer = lambda body: (408 if len(body["events"]) > 2 else 200, {})
     client = hasty("cam-1", broker.url)
     assert all(client.send_event(event(n)) for n in range(7))
@@ -160,14 +160,14 @@ def test_a_batch_that_is_too_large_is_split(broker):
 
 
 @pytest.mark.parametrize(("status", "requests", "queued"), [(503, 4, 1), (403, 1, 1), (422, 1, 0)])
-def test_a_direct_send_is_tried_again_only_where_that_helps(broker, status, requests, queued):
+def test_a_direct_send_retries_only_transient_errors(broker, status, requests, queued):
     broker.play((status, {}))
     client = hasty("cam-1", broker.url)
     assert not client.send_event_sync(event("e"))
     assert (len(broker.requests), client.get_queue_size()) == (requests, queued)
 
 
-def test_a_full_queue_refuses_new_events_or_lets_them_wait(broker):
+def test_a_full_queue_rejects_new_events_or_blocks(broker):
     client = hasty("cam-1", broker.url, max_queue_size=2, timeout_seconds=PATIENCE)
     assert [client.send_event(event(n)) for n in range(3)] == [True, True, False]
     assert client.get_stats()["events_failed"] == 1
@@ -177,7 +177,7 @@ def test_a_full_queue_refuses_new_events_or_lets_them_wait(broker):
     assert [event_id for batch in broker.batches() for event_id in batch] == list("01345678")
 
 
-def test_a_queue_that_cannot_be_made_says_which_setting_moves_it(broker, tmp_path):
+def test_a_queue_creation_error_names_the_path_setting(broker, tmp_path):
     (tmp_path / "state").touch()
     with pytest.raises(OSError, match="queue_path"):
         hasty("cam-1", broker.url).start()

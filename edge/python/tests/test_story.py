@@ -1,4 +1,4 @@
-"""A site loses its line to the cloud, and life goes on at both ends: every party is a real process."""
+"""End-to-end test with real processes: a site loses its cloud link, and both sides keep accepting changes."""
 
 import json
 from contextlib import ExitStack, closing
@@ -10,7 +10,7 @@ from umbel_edge import Door, provision
 
 FACES = np.random.default_rng(1).normal(size=(3, 128)).astype(np.float32)
 
-# A camera at a door. It does what its shadow and its configuration say, and what it is told on its input.
+# A door camera that applies its shadow and configuration, and executes commands from standard input.
 CAMERA = """
     import json, sys
     import numpy as np
@@ -69,7 +69,7 @@ def link(node):
     return node.call("GET", "/sites/hq/link")
 
 
-def test_a_site_that_was_cut_off_agrees_with_the_cloud_again_and_the_log_explains_each_conflict(tmp_path):
+def test_a_partitioned_site_converges_with_the_cloud_and_logs_each_conflict(tmp_path):
     with ExitStack() as stack:
         cloud = stack.enter_context(closing(Node(tmp_path / "cloud", nodes=3)))
         site = stack.enter_context(closing(Node(tmp_path / "site")))
@@ -89,7 +89,7 @@ def test_a_site_that_was_cut_off_agrees_with_the_cloud_again_and_the_log_explain
         def exchange():
             return site.call("POST", "/sites/hq/link/sync")
 
-        # The line is up.
+        # The link is up.
         door, gate = install("door"), install("gate")
         eventually("the cloud sees both", lambda: presence(cloud) == {"door": "online", "gate": "online"})
         cloud.enrol("hq", "EMP-1", FACES[0])
@@ -99,7 +99,7 @@ def test_a_site_that_was_cut_off_agrees_with_the_cloud_again_and_the_log_explain
         eventually("the door knows both people", lambda: set(tell(door, "sync")) == {"EMP-1", "EMP-2"})
         sent = [tell(door, "see EMP-1")]
 
-        # It is cut. People in the cloud and at the site change other things, and the same ones.
+        # The link fails. Users in the cloud and at the site make both independent and conflicting changes.
         line.cut()
         assert exchange()["state"] == "failing"
         desire(site, "door", volume=3)
@@ -112,7 +112,7 @@ def test_a_site_that_was_cut_off_agrees_with_the_cloud_again_and_the_log_explain
         cloud.apply("configuration", "cameras", {"type": "camera", "versions": {"v1.0": {"interval": 5}}})
         eventually("the door follows the site", lambda: state(site, "door")["reported"].get("mode") == "night")
 
-        # A device comes, one goes, and one is killed with an event that it may not have sent.
+        # One device is added, one is removed, and one is killed with a possibly unsent event.
         install("yard")
         gate.kill()
         sent += [tell(door, "see EMP-3"), tell(door, "note tampered")]
@@ -126,7 +126,7 @@ def test_a_site_that_was_cut_off_agrees_with_the_cloud_again_and_the_log_explain
         assert link(site)["to_send"] > 0
         assert link(cloud)["to_send"] > 0
 
-        # It returns.
+        # The link recovers.
         line.mend()
         eventually("the ends exchange again", lambda: exchange()["state"] != "failing")
         agreed = {"mode": "night", "volume": 9, "greeting": "welcome", "light": True}

@@ -20,7 +20,7 @@ def addition(user, vector=FACES[0], dim=512):
     return {"user_id": user, "embedding": encode_embedding_b64(vector), "dim": dim, "model": "ArcFace"}
 
 
-def test_the_device_follows_its_site_and_knows_its_version_after_removals(node, device, caplog):
+def test_the_device_syncs_with_its_site_and_keeps_its_version_after_removals(node, device, caplog):
     manager, db, _ = SyncManagerFactory.create("faces.db", device, node.url)
     told = []
     manager.on_sync_complete = lambda *counts: told.append(counts)
@@ -48,7 +48,7 @@ def test_the_device_follows_its_site_and_knows_its_version_after_removals(node, 
     assert set(held(db)) == {"Ä-2"}
 
 
-def test_a_copy_that_was_changed_is_found_by_its_checksum_and_replaced(node, device):
+def test_a_checksum_mismatch_replaces_the_local_enrollments(node, device):
     manager, db, _ = SyncManagerFactory.create("faces.db", device, node.url)
     node.enrol(device, "EMP-1", FACES[0])
     assert manager.sync_now()
@@ -67,7 +67,7 @@ def test_names_that_the_broker_sends_are_kept_only_in_development(node, device):
         assert (b"Secret Name" in Path(db.db_path).read_bytes()) == dev_mode
 
 
-def test_the_periodic_sync_goes_on_whatever_its_callback_does(node, device):
+def test_the_periodic_sync_survives_callback_errors(node, device):
     manager, db, _ = SyncManagerFactory.create("faces.db", device, node.url)
     manager.on_sync_complete = lambda *_: 1 / 0
     manager.start_periodic_sync(interval_minutes=0.002)
@@ -90,7 +90,7 @@ def test_the_periodic_sync_goes_on_whatever_its_callback_does(node, device):
         ({"total_enrolled": None}, "total_enrolled"),
     ],
 )
-def test_a_wrong_answer_changes_nothing(broker, spoilt, cause):
+def test_an_invalid_response_changes_nothing(broker, spoilt, cause):
     manager, db, _ = SyncManagerFactory.create("faces.db", "cam-1", broker.url)
     good = {"sync_version": 1, "total_enrolled": 1, "additions": [addition("A")]}
     broker.play((200, good), (200, {"sync_version": 2, "total_enrolled": 2, "full_sync_required": True} | spoilt))

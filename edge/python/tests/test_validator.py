@@ -22,7 +22,7 @@ def show(validator, track, users, distance=0.28):
     return [event for event in results if event]
 
 
-def test_a_person_gives_one_event_and_the_next_after_the_cooldown():
+def test_a_person_causes_one_event_per_cooldown():
     clock = Clock()
     validator = EventValidator("cam-1", clock=clock)
     assert show(validator, "first", "AAAA") == []
@@ -40,7 +40,7 @@ def test_a_person_gives_one_event_and_the_next_after_the_cooldown():
     assert validator.stats["tracks_expired"] == 2
 
 
-def test_only_the_last_frames_count_and_only_near_ones():
+def test_only_recent_frames_within_the_distance_threshold_count():
     validator = EventValidator("cam-1")
     assert show(validator, "t", "ABABA") == []
     for distance in (0.36, math.nan, math.inf):
@@ -59,7 +59,7 @@ def test_a_track_ends_after_five_seconds_without_a_recognition():
     assert len(show(validator, "t", "A")) == 1
 
 
-def test_what_numpy_computes_becomes_plain_json():
+def test_numpy_values_serialize_to_plain_json():
     validator = EventValidator("cam-1", confirmation_frames=np.int64(1))
     box = np.array([10.4, 20.6, 30, 40], dtype=np.float32)
     event = validator.process_recognition(np.int64(3), np.str_("A"), np.float32(0.28), np.int64(1), face_bbox=box)
@@ -67,7 +67,7 @@ def test_what_numpy_computes_becomes_plain_json():
     assert validator.process_recognition(4, 17, np.float32(-1e-7), 2).confidence == 1
 
 
-def test_threads_get_one_event_and_its_callback_may_use_the_validator_and_fail(caplog):
+def test_concurrent_threads_emit_one_event_and_the_callback_may_reenter_and_raise(caplog):
     def callback(_):
         raise RuntimeError(f"{len(validator.get_cooldown_status())} waits")
 
@@ -79,7 +79,7 @@ def test_threads_get_one_event_and_its_callback_may_use_the_validator_and_fail(c
     assert "1 waits" in caplog.text
 
 
-def test_an_emotion_has_to_last_and_then_pauses():
+def test_an_emotion_needs_a_minimum_duration_and_has_a_cooldown():
     clock = Clock()
     validator = EmotionEventValidator("cam-1", clock=clock)
 
@@ -94,7 +94,7 @@ def test_an_emotion_has_to_last_and_then_pauses():
     assert smile(3611)
 
 
-def test_events_have_their_form_on_the_wire_in_any_time_zone(monkeypatch):
+def test_the_wire_format_is_independent_of_the_time_zone(monkeypatch):
     with monkeypatch.context() as elsewhere:
         elsewhere.setenv("TZ", "JST-9")
         time.tzset()
@@ -128,6 +128,6 @@ def test_events_have_their_form_on_the_wire_in_any_time_zone(monkeypatch):
     ("member", "value"),
     [("confidence", 1.2), ("confidence", math.nan), ("user_id", ""), ("event_id", "x" * 129), ("timestamp", "noon")],
 )
-def test_a_wrong_member_is_refused_by_name(member, value):
+def test_a_validation_error_names_the_field(member, value):
     with pytest.raises(ValueError, match=member):
         FacialIdEvent(**{"device_id": "cam-1", "user_id": "A", "confidence": 0.9, member: value})

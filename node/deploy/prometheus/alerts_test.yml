@@ -3,7 +3,7 @@ rule_files: [alerts.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: history that is not kept is told
+  - name: dropped history fires an alert
     interval: 1m
     input_series:
       - { series: 'umbel_history_dropped_total{job="umbel", instance="a", reason="no_room"}', values: '0x5 7x10' }
@@ -27,7 +27,7 @@ tests:
               summary: 'a deleted history before the end of its retention period, or found it damaged'
               action: 'its log names the files and the reason'
 
-  - name: a node that stalls for minutes is told of, one that did for a moment is not
+  - name: a node that stalls for minutes fires an alert, but a brief stall does not
     interval: 1m
     input_series:
       - { series: 'umbel_cluster_local_health_multiplier{instance="a"}', values: '6x10' }
@@ -41,7 +41,7 @@ tests:
               summary: 'a runs its timers late, and waits 6 times as long for silent nodes'
               action: 'check what uses its CPU, whether its container is throttled, and whether it swaps'
 
-  - name: a fifth of the fleet is gone, all nodes are there
+  - name: a fifth of the fleet is offline while all nodes are up
     interval: 15s
     input_series:
       - { series: 'up{job="umbel", instance="a"}', values: '1x40' }
@@ -65,7 +65,7 @@ tests:
               summary: 20% of the devices are offline
               action: 'look for a common site, region or network with `umbel ctl devices --state offline`'
 
-  - name: one of three devices is no fleet, and a dead node is no dead fleet
+  - name: neither a tiny fleet nor a failed node fires the fleet alert
     interval: 15s
     input_series:
       - { series: 'up{job="umbel", instance="a"}', values: '1x40' }
@@ -74,7 +74,7 @@ tests:
     alert_rule_test:
       - { alertname: UmbelFleetOffline, eval_time: 5m, exp_alerts: [] }
 
-  - name: a node is gone
+  - name: a node is down
     interval: 15s
     input_series:
       - { series: 'up{job="umbel", instance="a"}', values: '1x40' }
@@ -95,7 +95,7 @@ tests:
       - { alertname: UmbelFleetOffline, eval_time: 9m, exp_alerts: [] }
       - { alertname: UmbelNodesSeparated, eval_time: 9m, exp_alerts: [] }
 
-  - name: all are there, and one does not see another
+  - name: all nodes are up, but one cannot reach another
     interval: 15s
     input_series:
       - { series: 'up{job="umbel", instance="a"}', values: '1x40' }
@@ -143,7 +143,7 @@ tests:
               summary: 'the clocks of two nodes are 30s apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
               action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
 
-  - name: storage in doubt, and full
+  - name: suspect storage and full storage
     interval: 15s
     input_series:
       - { series: 'umbel_shard_groups{instance="a", state="quarantined"}', values: '0x4 2x36' }
@@ -217,7 +217,7 @@ tests:
               summary: 'b still uses its previous certificates: the certificate files cannot be loaded'
               action: 'its log names the file and the reason; fix the file and send SIGHUP again'
 
-  - name: forged gossip, files, panics
+  - name: forged gossip, open files and panics
     interval: 15s
     input_series:
       - { series: 'umbel_gossip_refused_total{instance="a", reason="forged"}', values: '0+10x60' }
@@ -249,7 +249,7 @@ tests:
               summary: 'a hit a bug in Umbel (a panic): its log shows where'
               action: 'report it with the surrounding log lines'
 
-  - name: devices whose certificates end soon are counted over all nodes
+  - name: expiring device certificates are summed over all nodes
     interval: 1m
     input_series:
       - { series: 'umbel_certificates_expiring{job="umbel", instance="a", within="30d"}', values: '2x40' }
@@ -266,7 +266,7 @@ tests:
               summary: '5 devices will be locked out within 30d: their certificates expire'
               action: 'list them with `umbel ctl certificates --status active --ends-within 30d`, find out why they do not renew, and issue new certificates'
 
-  - name: a sink whose server is away is told of once for all nodes, and one that is paused does not lag
+  - name: an unreachable sink fires one alert for all nodes, and a paused sink does not lag
     interval: 1m
     input_series:
       - { series: 'umbel_sink_failing{job="umbel", instance="a", sink="lake"}', values: '1x30' }
@@ -323,7 +323,7 @@ tests:
             exp_annotations:
               summary: 'the server of the sink lake refused 3 records'
               action: '`umbel ctl sink dead-letters lake` shows the reasons; then run `umbel ctl sink retry` or `purge`'
-  - name: a region fires above a tenth after a minute, and goes on down to 8 %
+  - name: a region alert fires above 10% after a minute, and continues down to 8%
     interval: 1m
     input_series:
       - { series: 'umbel_alert_group_devices{instance="a", rule="region-offline", group="north"}', values: '100x12' }
@@ -344,7 +344,7 @@ tests:
       - { alertname: UmbelRegionOffline, eval_time: 10m, exp_alerts: [] }
       - { alertname: UmbelRegionOffline, eval_time: 12m, exp_alerts: [] }
 
-  - name: whoever should ring the phone is watched, too
+  - name: the alerting pipeline is itself monitored
     interval: 1m
     input_series:
       - { series: 'umbel_alerts_evaluator{instance="a"}', values: '1x3 0x20' }
@@ -380,7 +380,7 @@ tests:
           - exp_labels: { severity: ticket }
             exp_annotations: { summary: '2 alert rules have incomplete data', action: '`umbel ctl alerts` shows the rules and the reasons' }
 
-  - name: a certificate is told of a month before it ends, and again when it did
+  - name: a certificate fires an alert a month before expiry, and again after expiry
     interval: 1m
     input_series:
       # 30 days and ten minutes after the start, ten minutes after it, and ten years.
@@ -411,7 +411,7 @@ tests:
               summary: 'b: the link certificate two has expired'
               action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
 
-  - name: files for which there is no room are told of
+  - name: files rejected for lack of space fire an alert
     interval: 1m
     input_series:
       - { series: 'umbel_device_events_total{job="umbel", instance="a", outcome="full"}', values: '0x10' }
@@ -427,7 +427,7 @@ tests:
               summary: 'a rejects device events or their attachments'
               action: 'raise the limits of [events] or [media], shorten their `keep`, or check the disk or the S3 store'
 
-  - name: reports that are dropped are told of with their reason
+  - name: dropped reports fire an alert with the reason
     interval: 1m
     input_series:
       - { series: 'umbel_stream_reports_dropped_total{job="umbel", instance="a", reason="queue_full"}', values: '0x5 40x5' }
@@ -441,7 +441,7 @@ tests:
               summary: 'a drops reports of devices: queue_full'
               action: '`umbel ctl stream status` names the stream, a device and the cause'
 
-  - name: a site that is silent is not also told of as behind
+  - name: a silent site does not also fire the lag alert
     interval: 1m
     input_series:
       - { series: 'umbel_site_silent{job="umbel", instance="a", site="away"}', values: '1x10' }

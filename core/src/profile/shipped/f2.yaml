@@ -22,7 +22,7 @@ spec:
   aliases:
     connector: { "1": J1, "2": J2, "3": J3, "4": J4 }
 
-  # No message has `time`: a controller writes its local time without a zone, so the time of arrival counts.
+  # No message sets `time`: controllers send local time without a zone, so Umbel uses the arrival time.
   messages:
     - topics: ["stat/f2-{device}/access-control-mode/{connector}/door-sensors"]
       shadow:
@@ -48,7 +48,8 @@ spec:
         unique: "{/timestamp}"
         data: { connector: "{connector}", exit-button-1: "{/exit-button-1}", exit-button-2: "{/exit-button-2}" }
 
-    # What was read may open a door. It stands in the event, which needs a right of its own; the shadow only says when.
+    # A scanned value may open a door, so only the event stores it, which needs a separate permission. The shadow stores
+    # only the time.
     - topics: ["tele/f2-{device}/{mode}/{connector}/reader-{number}"]
       shadow:
         "{connector}": { "reader-{number}": "{time}" }
@@ -67,13 +68,13 @@ spec:
         unique: "{/timestamp}"
         data: { connector: "{connector}", component: "motion-sensor-{number}", status: "{/status}" }
 
-    # Sensor frames are decoded by the wiring of each controller, which no profile can know.
+    # Decoding a sensor frame depends on the controller's wiring, which a profile cannot describe.
     - topics:
         - tele/f2-{device}/{mode}/{connector}/sensor-{number}
         - stat/f2-{device}/{mode}/{connector}/sensor-{number}
       format: text
 
-    # Strikes and sirens. A command that switches waits for the state that it ordered, one that asks for any.
+    # Strikes and sirens. A switch command waits for the requested state. A status query accepts any state.
     - topics: ["stat/f2-{device}/{mode}/{connector}/{component}"]
       shadow:
         "{connector}": { "{component}": "{/status}" }
@@ -81,7 +82,7 @@ spec:
       metrics: [{ pointer: /status, name: status }]
       answers: ["{connector}/{component} {/status | boolean}", "{connector}/{component}"]
 
-    # An interface that is down has "N/A" for its address, which is not that of the device.
+    # An interface that is down reports the address "N/A", which must not become the device's address.
     - topics: ["stat/f2-{device}/network"]
       when: { value: "{/status or 'UP'}", is: [UP] }
       shadow: &interface

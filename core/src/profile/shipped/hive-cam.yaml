@@ -16,7 +16,7 @@ spec:
   heartbeat: 10m
 
   messages:
-    # The will goes here, too. It may be JSON, a bare word or empty.
+    # The last will also uses this topic. Its payload may be JSON, a bare word or empty.
     - topics: ["prod/device/connection/hive-cam/{device}"]
       format: text
       presence:
@@ -40,7 +40,7 @@ spec:
         - prod/device/status/hive-cam/{device}
         - prod/device/message/hive-cam/{device}/camera/state
       time: "{/timestamp or /creationTimestamp}"
-      # Any other word, such as a mode, says nothing of the connection.
+      # Other values, such as a mode, do not indicate the connection state.
       presence:
         value: "{/status or 'online'}"
         online: [online, active, connected, ok]
@@ -77,7 +77,7 @@ spec:
         id: "{/eventId}"
         phase: stop
 
-  # What every command carries.
+  # Fields that every command includes.
   envelope:
     requestId: "{request_id}"
     creationTimestamp: "{now}"
@@ -98,7 +98,8 @@ spec:
       topic: prod/honeycomb/{device}/system/reboot
       payload: {}
 
-    # The camera wants all twenty each time. What is not given is what was ordered before, or else the default.
+    # The camera requires all twenty settings in each command. An omitted setting takes its last requested value, or
+    # else its default.
     settings:
       description: Change some settings, and keep the others.
       topic: prod/honeycomb/{device}/settings/update

@@ -258,7 +258,7 @@ class DatabaseManager:
         file = self._beside("")
         folder = os.open(file.parent, os.O_RDONLY)
         try:
-            # Another process may have been first, and its new file must stay.
+            # Another process may already have replaced the file. Keep its new file.
             fcntl.flock(folder, fcntl.LOCK_EX)
             damage = self._prepare()
             if damage and _was_database(file):

@@ -57,7 +57,7 @@ class Secret:
 
     @staticmethod
     def passphrase(passphrase: str) -> Secret:
-        """This text."""
+        """A literal passphrase."""
     @staticmethod
     def file(path: _Path) -> Secret:
         """The contents of a file."""

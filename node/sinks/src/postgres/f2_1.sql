@@ -7,7 +7,7 @@ CREATE TABLE {schema}.decoded_data (
 ) {partitioning};
 CREATE INDEX ON {schema}.decoded_data (device_id, datapoint_id, "timestamp");
 
--- In floating point one huge value would overflow, and fail the query for everybody.
+-- In floating point, one huge value would overflow and fail the entire query.
 CREATE VIEW {schema}.decoded_data_hourly AS
 SELECT date_trunc('hour', "timestamp", 'UTC') AS hour, device_id, datapoint_id,
     avg(value::numeric) AS avg, min(value) AS min, max(value) AS max, count(*) AS count, stddev(value::numeric) AS stddev

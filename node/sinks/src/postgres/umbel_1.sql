@@ -35,7 +35,7 @@ FROM {schema}.readings r
 JOIN {schema}.devices d ON d.id = r.device_id
 JOIN {schema}.metrics m ON m.id = r.metric_id;
 
--- In floating point one huge value would overflow, and fail the query for everybody.
+-- In floating point, one huge value would overflow and fail the entire query.
 CREATE VIEW {schema}.telemetry_hourly AS
 SELECT date_trunc('hour', time, 'UTC') AS hour, device, metric,
     avg(value::numeric) AS avg, min(value) AS min, max(value) AS max, count(*) AS count, stddev(value::numeric) AS stddev
