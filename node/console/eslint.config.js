@@ -21,7 +21,7 @@ export default defineConfig(
       '@typescript-eslint/restrict-template-expressions': ['error', { allowNumber: true }],
       // Svelte's snippets and handlers are written as expressions.
       '@typescript-eslint/no-confusing-void-expression': 'off',
-      // The content security policy refuses `style="…"`; `style:name={…}` sets properties and is allowed.
+      // The content security policy blocks `style="…"`. It allows `style:name={…}`, which sets properties.
       'svelte/no-restricted-html-elements': ['error', 'iframe'],
       'no-restricted-syntax': [
         'error',
@@ -34,7 +34,7 @@ export default defineConfig(
     languageOptions: { parserOptions: { parser: ts.parser, svelteConfig } },
   },
   {
-    // ESLint does not know the types of components, and takes what passes through them for `any`. svelte-check knows them.
+    // ESLint cannot resolve component types, and treats their values as `any`. svelte-check covers them.
     files: ['**/*.svelte'],
     extends: [ts.configs.disableTypeChecked],
     rules: { 'no-undef': 'off' },

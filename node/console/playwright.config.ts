@@ -4,19 +4,19 @@ import { BROWSER } from './e2e/browser.js';
 export default defineConfig({
   testDir: 'e2e',
   globalSetup: './e2e/setup.ts',
-  // The stories share one cluster, one after the other.
+  // The tests share one cluster, so they run sequentially.
   workers: 1,
   retries: 0,
   forbidOnly: true,
   reporter: 'list',
-  // Patience for a busy machine; nothing waits for a time.
+  // A generous timeout for busy machines. Tests wait for conditions, not for fixed delays.
   timeout: 180_000,
   expect: { timeout: 30_000 },
   use: {
     launchOptions: BROWSER,
     viewport: { width: 1280, height: 800 },
     actionTimeout: 30_000,
-    // The cluster's authority was made a moment ago, and no browser knows it.
+    // The browser does not trust the cluster's newly created CA.
     ignoreHTTPSErrors: true,
     screenshot: 'only-on-failure',
   },

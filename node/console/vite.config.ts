@@ -2,7 +2,7 @@ import { fileURLToPath } from 'node:url';
 import { svelte } from '@sveltejs/vite-plugin-svelte';
 import { defineConfig } from 'vitest/config';
 
-/** The node behind `npm run dev`. Its certificate is that of `umbel dev`, which Node does not know. */
+/** The backend for `npm run dev`. Node.js does not trust the certificate of `umbel dev`. */
 const node = { target: process.env.UMBEL_API ?? 'http://127.0.0.1:8080', secure: false, ws: true };
 
 export default defineConfig({

@@ -1,7 +1,7 @@
 import type { Schemas } from '../src/lib/api';
 import { expect, expectAccessible, tabTo, test } from './fixtures';
 
-test('on a phone an alert leads to its devices, and is acknowledged and silenced by keyboard', async ({
+test('on a phone, an alert links to its devices and can be acknowledged and silenced by keyboard', async ({
   page,
   api,
 }) => {
@@ -39,7 +39,7 @@ test('on a phone an alert leads to its devices, and is acknowledged and silenced
   );
   expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(390);
 
-  // The link of a notification asks first.
+  // The link in a notification asks for confirmation.
   await page.goto(`/alerts/${id}?action=acknowledge`);
   await expect(page.getByRole('dialog')).toBeVisible();
   expect(await state()).toBe('firing');

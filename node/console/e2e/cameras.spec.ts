@@ -6,7 +6,7 @@ import { expect, expectAccessible, test } from './fixtures';
 
 const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/umbel', import.meta.url));
 
-test('an encrypted recording plays from the wall, and its camera obeys', async ({ page }) => {
+test('an encrypted recording plays from the wall, and the camera executes commands', async ({ page }) => {
   const { cluster, stop } = await startDev(['--profile', 'hive-cam'], { UMBEL__CLUSTER__SHARDS: '6' });
   const ports = join(cluster.data, '../ports.json');
   const cameras = spawn(`${UMBEL}-loadtest`, ['cameras', '--ports-file', ports, '--cameras', '2', '--every', '5s']);

@@ -2,7 +2,7 @@ import { KINDS } from '../src/lib/kinds';
 import { expect, expectAccessible, test } from './fixtures';
 
 test('the node accepts the example of each kind', async ({ api }) => {
-  // The example of an authority has no real certificate; users and tokens have forms.
+  // The CA example has no real certificate. Users and tokens have their own forms.
   const kinds = Object.entries(KINDS).filter(([kinds]) => !['authorities', 'users', 'tokens'].includes(kinds));
   for (const [name, { example }] of kinds) await api.post(`${name}?dry_run=true`, { name: 'events', spec: example });
   expect(kinds.length).toBeGreaterThan(10);
@@ -41,7 +41,7 @@ test('a resource is edited with a review, and its numbers keep their digits', as
   expect(await (await admin.request.get(path)).text()).toContain('18446744073709551615');
 });
 
-test('a token that is made here is shown once, and works', async ({ page, request }) => {
+test('a new token is shown once and authenticates requests', async ({ page, request }) => {
   await page.goto('/admin/tokens');
   await page.getByRole('button', { name: 'New token' }).click();
   await page.getByLabel('Name').fill('dashboard');

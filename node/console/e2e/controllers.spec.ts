@@ -51,7 +51,7 @@ test('metadata is imported and edited, values show with units, and a strike is s
   let heard = '';
   controller.stdout.on('data', (text) => (heard += String(text)));
   try {
-    // Nothing tells when its subscription stands.
+    // Retry, because there is no signal that the subscription is active.
     await expect(async () => {
       await page.getByRole('group', { name: 'Strike 1 of J2' }).getByRole('button', { name: 'On for 3 s' }).click();
       expect(heard).toContain('"power-flag":2');

@@ -34,8 +34,8 @@ test('a channel that failed no longer needs attention after it is deleted', asyn
   await api.put('channels/retired', { spec: { type: 'webhook', url: `http://${cluster.nodes[0]?.http ?? ''}/none` } });
   await api.post('channels/retired/test');
   await page.goto('/');
-  const concern = page.getByText('Channel retired cannot deliver notifications');
-  await expect(concern).toBeVisible();
+  const issue = page.getByText('Channel retired cannot deliver notifications');
+  await expect(issue).toBeVisible();
   await api.delete('channels/retired');
-  await expect(concern).toBeHidden();
+  await expect(issue).toBeHidden();
 });

@@ -1,4 +1,4 @@
-// Runs `umbel dev` in a folder of its own, for the stories and for scripts.
+// Runs `umbel dev` in a temporary folder, for the end-to-end tests and for scripts.
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
@@ -13,26 +13,26 @@ import { fileURLToPath } from 'node:url';
  * @property {Ports[]} nodes
  * @property {string} data The data folder.
  * @property {string} link The login link that was printed.
- * @property {string} password That of `admin`.
+ * @property {string} password The password of `admin`.
  */
 
 const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/umbel', import.meta.url));
-const PATIENCE_MS = 180_000;
+const TIMEOUT_MS = 180_000;
 
 /**
- * Waits until `look` gives something; what it throws meanwhile counts as "not yet".
+ * Polls `probe` until it returns a value. An exception causes a retry.
  * @template T
  * @param {string} what
- * @param {() => T | Promise<T>} look
+ * @param {() => T | Promise<T>} probe
  * @returns {Promise<NonNullable<T>>}
  */
-export async function until(what, look, patienceMs = PATIENCE_MS) {
-  const end = Date.now() + patienceMs;
+export async function waitUntil(what, probe, timeoutMs = TIMEOUT_MS) {
+  const end = Date.now() + timeoutMs;
   for (;;) {
     /** @type {unknown} */
     let cause;
     try {
-      const found = await look();
+      const found = await probe();
       if (found) return found;
     } catch (error) {
       cause = error;
@@ -43,8 +43,8 @@ export async function until(what, look, patienceMs = PATIENCE_MS) {
 }
 
 /**
- * @param {string[]} options Those of `umbel dev`.
- * @param {Record<string, string>} settings Variables of the environment.
+ * @param {string[]} options Arguments for `umbel dev`.
+ * @param {Record<string, string>} settings Environment variables.
  * @returns {Promise<{ cluster: Cluster, stop: () => Promise<void> }>}
  */
 export async function startDev(options, settings = {}) {
@@ -66,12 +66,12 @@ export async function startDev(options, settings = {}) {
     rmSync(folder, { recursive: true, force: true });
   };
   try {
-    const link = await until(
+    const link = await waitUntil(
       'it prints its link',
       () => child.exitCode !== null || /http:\S+#code=\S+/.exec(told)?.[0],
     );
     if (link === true) throw new Error('it ended');
-    const password = await until('there is a first user', () =>
+    const password = await waitUntil('there is a first user', () =>
       readFileSync(join(data, 'admin-password'), 'utf8').trim(),
     );
     /** @type {unknown} */
@@ -85,9 +85,9 @@ export async function startDev(options, settings = {}) {
 }
 
 /**
- * Asks a node over its loopback port.
+ * Sends a GET request to a node's loopback port.
  * @param {Ports | undefined} node
- * @param {string} path Below `/api/v1/`.
+ * @param {string} path Relative to `/api/v1/`.
  * @returns {Promise<unknown>}
  */
 export async function read(node, path) {

@@ -2,7 +2,7 @@ import { expect, expectAccessible, tabTo, test } from './fixtures';
 
 const SHADOW = 'devices/sim-0016/shadows/$classic';
 
-test('the device page says what a device runs, and a trace shows a shadow edit and a command reach it', async ({
+test('the device page shows the configuration, and a trace shows the delivery of a shadow edit and a command', async ({
   page,
   api,
 }) => {
@@ -18,7 +18,7 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
   await page.getByRole('button', { name: 'Trace for 5 minutes' }).click();
   await expect(page.getByText('recording for another')).toBeVisible();
 
-  // Somebody else is faster, and a number has more digits than a double.
+  // Tests a concurrent write, and a number with more digits than a double can hold.
   await page.getByRole('link', { name: 'Shadows' }).click();
   await expect(page.locator('.cm-content')).toBeVisible();
   await page.getByRole('textbox', { name: 'Desired' }).fill('{"counter": 9007199254740993, "label": "שער <b>"}');
@@ -54,7 +54,10 @@ test('the device page says what a device runs, and a trace shows a shadow edit a
   expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(390);
 });
 
-test('what is published in the live tools is seen there, and in a chart and its export', async ({ page, api }) => {
+test('a message published in the live tools appears there, in a chart and in the chart export', async ({
+  page,
+  api,
+}) => {
   await api.put('devices/kiln', { type: 'oven' });
   await page.goto('/tools');
   await page.getByLabel('Topic filter').fill('umbel/devices/kiln/#');

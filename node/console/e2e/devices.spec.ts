@@ -1,7 +1,7 @@
 import { readFile } from 'node:fs/promises';
 import { expect, expectAccessible, test } from './fixtures';
 
-test('a query is completed, corrected, saved, exported and changed as a whole', async ({ page, api }) => {
+test('a query is autocompleted, corrected, saved, exported and used for a bulk change', async ({ page, api }) => {
   const site = '=מחסן "7" <b>';
   for (const id of ['spare-1', 'spare-2']) await api.put(`devices/${id}`, { site, type: 'spare' });
   await page.goto('/devices');
@@ -9,7 +9,7 @@ test('a query is completed, corrected, saved, exported and changed as a whole', 
   await expect(rows.first()).toBeVisible();
   await expectAccessible(page);
 
-  // The end of the list is reached by scrolling, and most of it is never in the page.
+  // Scrolling reaches the end of the virtualized list, while most rows stay out of the DOM.
   await rows.first().hover();
   await expect(async () => {
     await page.mouse.wheel(0, 20_000);

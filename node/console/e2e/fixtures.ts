@@ -1,6 +1,6 @@
 /**
- * What every story has. `page` is logged in as `admin`, over HTTPS; the story fails if the page throws, breaks its content
- * security policy or asks another host. `api` prepares and checks behind the page's back.
+ * Fixtures for all end-to-end tests. `page` is logged in as `admin` over HTTPS. A test fails if the page throws,
+ * violates its content security policy or contacts another host. `api` sets up and checks state without the page.
  */
 import { test as base, expect, type APIRequestContext, type Page } from '@playwright/test';
 import axe from 'axe-core';
@@ -10,12 +10,12 @@ export { expect };
 
 export const cluster = JSON.parse(process.env.UMBEL_CLUSTER ?? '{"nodes": []}') as Cluster;
 
-/** The console of a node, from 0. */
-export function consoleOf(node: number): string {
+/** Returns the console URL of a node, by zero-based index. */
+export function consoleUrl(node: number): string {
   return `https://localhost:${cluster.nodes[node]?.api.split(':').at(-1) ?? ''}`;
 }
 
-/** Paths are below `/api/v1/`, with or without that in front. A refusal is thrown. */
+/** Paths are relative to `/api/v1/`, and may include that prefix. An error response throws. */
 export interface Api {
   get: <T = unknown>(path: string) => Promise<T>;
   put: <T = unknown>(path: string, body: object) => Promise<T>;
@@ -32,7 +32,7 @@ interface Admin {
 export const test = base.extend<{ api: Api }, { admin: Admin }>({
   admin: [
     async ({ playwright }, use) => {
-      const request = await playwright.request.newContext({ baseURL: consoleOf(0), ignoreHTTPSErrors: true });
+      const request = await playwright.request.newContext({ baseURL: consoleUrl(0), ignoreHTTPSErrors: true });
       const answer = await request.post('/api/v1/login', { data: { name: 'admin', password: cluster.password } });
       await expect(answer).toBeOK();
       await use({ request, csrf: ((await answer.json()) as { csrf: string }).csrf });
@@ -40,7 +40,7 @@ export const test = base.extend<{ api: Api }, { admin: Admin }>({
     },
     { scope: 'worker' },
   ],
-  baseURL: consoleOf(0),
+  baseURL: consoleUrl(0),
   storageState: async ({ admin }, use) => use(await admin.request.storageState()),
   api: async ({ admin }, use) => {
     const send = async <T>(method: string, path: string, data?: object) => {
@@ -63,7 +63,7 @@ export const test = base.extend<{ api: Api }, { admin: Admin }>({
     const faults: string[] = [];
     page.on('pageerror', (error) => faults.push(error.stack ?? error.message));
     page.on('console', (message) => {
-      // Chromium also logs each refusal of the API, which pages expect and show.
+      // Chromium also logs each API error response. Pages expect and display those.
       const isFault = message.type() === 'error' && !message.text().startsWith('Failed to load resource');
       if (isFault) faults.push(message.text());
     });
@@ -77,14 +77,14 @@ export const test = base.extend<{ api: Api }, { admin: Admin }>({
 });
 
 /** Waits until the page has a heading and nothing on it is loading. */
-export async function settled(page: Page): Promise<void> {
+export async function waitForLoad(page: Page): Promise<void> {
   await expect(page.locator('h1')).toBeVisible();
   await expect(page.locator('[aria-busy=true]')).toHaveCount(0);
 }
 
-/** Holds the page against WCAG 2.2 AA with axe: all rules in the light theme, and contrast in the dark one. */
+/** Checks the page for WCAG 2.2 AA with axe: all rules in the light theme, and contrast in the dark theme. */
 export async function expectAccessible(page: Page): Promise<void> {
-  await settled(page);
+  await waitForLoad(page);
   if (await page.evaluate(() => !('axe' in window))) await page.evaluate(axe.source);
   const all = { type: 'tag', values: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'] };
   const colours = { type: 'rule', values: ['color-contrast', 'link-in-text-block'] };

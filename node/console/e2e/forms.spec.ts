@@ -145,7 +145,11 @@ test('a configuration is created and rolled out in forms, and each step shows it
   await expect(button('Save')).toBeDisabled();
 });
 
-test('a sink is pasted as YAML and tested, and closing its changed form asks first', async ({ page, api, webhook }) => {
+test('a sink is pasted as YAML and tested, and closing its edited form needs confirmation', async ({
+  page,
+  api,
+  webhook,
+}) => {
   const { dialog, press, field } = controls(page);
   await page.goto('/catalog/groups');
   await page.getByRole('link', { name: 'Sinks' }).click();
@@ -176,7 +180,7 @@ test('a sink is pasted as YAML and tested, and closing its changed form asks fir
   await api.delete('sinks/archive');
 });
 
-test('built-in policies are shown, and overriding the device policy asks first', async ({ page }) => {
+test('built-in policies are shown, and overriding the device policy needs confirmation', async ({ page }) => {
   const { dialog, button, press } = controls(page);
   await page.goto('/catalog/policies');
   await expect(page.getByRole('region', { name: 'Built-in policies' })).toContainText('iot:Connect');

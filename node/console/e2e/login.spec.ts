@@ -1,8 +1,8 @@
-import { cluster, consoleOf, expect, expectAccessible, test } from './fixtures';
+import { cluster, consoleUrl, expect, expectAccessible, test } from './fixtures';
 
 test.use({ storageState: { cookies: [], origins: [] } });
 
-test('the link that umbel dev prints logs in once', async ({ page }) => {
+test('the login link that umbel dev prints works only once', async ({ page }) => {
   await page.goto(cluster.link);
   await expect(page.getByRole('heading', { name: 'Overview' })).toBeVisible();
   await expect(page.getByRole('link', { name: 'Account of admin' })).toBeVisible();
@@ -13,7 +13,7 @@ test('the link that umbel dev prints logs in once', async ({ page }) => {
   await expect(page.getByRole('alert')).toContainText('used already');
 });
 
-test('a first login leads to the page that was asked for, and offers what the role may do', async ({ page, api }) => {
+test('the first login opens the requested page, and shows only permitted actions', async ({ page, api }) => {
   const password = 'a long walk through the park';
   await api.put('users/night-shift', { spec: { roles: ['viewer'], password } });
   const logIn = async (typed: string) => {
@@ -22,7 +22,7 @@ test('a first login leads to the page that was asked for, and offers what the ro
     await page.keyboard.press('Enter');
   };
 
-  await page.goto(`${consoleOf(1)}/devices?q=id:sim-000*`);
+  await page.goto(`${consoleUrl(1)}/devices?q=id:sim-000*`);
   await logIn('not the password');
   await expect(page.getByRole('alert')).toContainText('name or the password is wrong');
   await expectAccessible(page);

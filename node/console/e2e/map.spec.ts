@@ -4,7 +4,7 @@ interface Device {
   since: string;
 }
 
-test('the map leads to a dark site by keyboard, replays the time before, and a lasso makes a query', async ({
+test('the map opens an offline site by keyboard, replays history, and turns a lasso into a query', async ({
   page,
   api,
 }) => {
@@ -30,7 +30,7 @@ test('the map leads to a dark site by keyboard, replays the time before, and a l
   await map.press('-');
   await map.press('-');
 
-  // Those that stand at their site, for want of a position, are in it, too.
+  // The selection includes devices without a position, which are shown at their site.
   await page.getByRole('button', { name: 'Lasso' }).click();
   const { x = 0, y = 0, width = 0, height = 0 } = (await map.boundingBox()) ?? {};
   const to = (right: number, down: number) => page.mouse.move(x + right * width, y + down * height, { steps: 4 });

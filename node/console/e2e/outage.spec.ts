@@ -1,12 +1,12 @@
 import type { Schemas } from '../src/lib/api';
-import { cluster, consoleOf, expect, expectAccessible, settled, test } from './fixtures';
+import { cluster, consoleUrl, expect, expectAccessible, waitForLoad, test } from './fixtures';
 
 test('the overview leads to a site with an outage, and the site shows the cause', async ({ page }) => {
   await page.goto('/');
   const attention = page.getByRole('region', { name: 'Needs attention' });
-  const concern = attention.getByRole('listitem').filter({ hasText: 'cape-town-port' }).first();
-  await expect(concern).toContainText('Device or network', { timeout: 120_000 });
-  await expect(concern).toContainText('started');
+  const issue = attention.getByRole('listitem').filter({ hasText: 'cape-town-port' }).first();
+  await expect(issue).toContainText('Device or network', { timeout: 120_000 });
+  await expect(issue).toContainText('started');
   await expectAccessible(page);
 
   const sites = page.getByRole('region', { name: 'Sites' });
@@ -21,24 +21,24 @@ test('the overview leads to a site with an outage, and the site shows the cause'
   await expect(page.getByRole('row').nth(1)).toContainText(/offline|stale/);
 });
 
-test('a node that hangs is named by the others, and its own console says that it is old', async ({ page, api }) => {
+test('other nodes report a hung node, and its own console warns of stale data', async ({ page, api }) => {
   const pid = cluster.nodes[2]?.pid ?? NaN;
   const other = await page.context().newPage();
   await other.goto('/');
-  await page.goto(`${consoleOf(2)}/cluster`);
+  await page.goto(`${consoleUrl(2)}/cluster`);
   await expect(page.getByRole('banner')).toContainText('Live');
-  // A node that hangs before it has answered leaves nothing that could be old.
+  // Wait for the first response. Without it, the console has no data that could become stale.
   const ownRow = page.getByRole('region', { name: 'Nodes' }).getByRole('rowheader', { name: 'Node 3' });
   await expect(ownRow).toBeVisible();
-  await settled(other);
+  await waitForLoad(other);
 
   process.kill(pid, 'SIGSTOP');
   try {
-    const concern = other
+    const issue = other
       .getByRole('listitem')
       .filter({ hasText: /node 3/i })
       .first();
-    await expect(concern).toContainText('Platform');
+    await expect(issue).toContainText('Platform');
     await expect(page.getByText('This data is out of date')).toBeVisible();
     await expect(ownRow).toBeVisible();
   } finally {
@@ -48,7 +48,7 @@ test('a node that hangs is named by the others, and its own console says that it
   await expect(page.getByText('This data is out of date')).toBeHidden();
   await expect(page.getByRole('banner')).toContainText('Live');
   await expect.poll(async () => (await api.get<Schemas['Cluster']>('cluster')).shards_ok).toBe(6);
-  // For the stories that follow.
+  // Wait for recovery, because later tests share the cluster.
   await expect
     .poll(async () => (await api.get<{ count: number }>('devices/count?q=id:sim-00* state:online')).count)
     .toBeGreaterThan(80);

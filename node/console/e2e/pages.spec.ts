@@ -1,6 +1,6 @@
 import { expect, expectAccessible, test } from './fixtures';
 
-/** The pages that no story holds against axe on its way, each with a heading of its own. */
+/** The pages that no other test checks with axe, each with a heading that identifies it. */
 const PAGES = {
   '/sites': 'Sites',
   '/configurations': 'Configurations',
@@ -19,7 +19,7 @@ const PAGES = {
 test('every other page loads, is accessible, and fits a phone', async ({ page }) => {
   await page.goto('/account');
   for (const [path, name] of Object.entries(PAGES)) {
-    // As the Forward button does: without loading the console, and axe, again.
+    // Navigate like the Forward button, to avoid reloading the console and axe.
     await page.evaluate((path) => {
       history.pushState(null, '', path);
       dispatchEvent(new PopStateEvent('popstate'));

@@ -1,7 +1,7 @@
 import { KINDS } from '../src/lib/kinds';
 import { expect, expectAccessible, test } from './fixtures';
 
-test('a profile is tried on a message, and its commands have a form', async ({ page, api }) => {
+test('a profile is tested with a message, and its commands have a form', async ({ page, api }) => {
   await api.put('profiles/plug', { spec: KINDS.profiles?.example });
   await api.put('devices/plug-1', { type: 'plug' });
 

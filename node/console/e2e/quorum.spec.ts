@@ -1,5 +1,5 @@
 import type { Schemas } from '../src/lib/api';
-import { read, startDev, until } from './dev.js';
+import { read, startDev, waitUntil } from './dev.js';
 import { expect, test } from './fixtures';
 
 test('without quorum, no page shows an unknown number as zero', async ({ page }) => {
@@ -10,7 +10,7 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
   const unknownCells = (name: string) =>
     page.getByRole('region', { name }).getByRole('row', { name: 'Node 2' }).getByRole('cell', { name: 'unknown' });
   try {
-    await until('every shard has three replicas', async () => {
+    await waitUntil('every shard has three replicas', async () => {
       const whole = (await read(first, 'cluster')) as Schemas['Cluster'];
       return whole.nodes_up === 3 && whole.shards_ok === whole.shards;
     });
@@ -19,13 +19,13 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
       ['devices/sim-0001', { site: 'hq' }],
     ] as const) {
       const request = { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
-      await until(
+      await waitUntil(
         `${path} is stored`,
         async () => (await fetch(`http://${first?.http ?? ''}/api/v1/${path}`, request)).ok,
       );
     }
     for (const { pid } of others) process.kill(pid, 'SIGKILL');
-    await until(
+    await waitUntil(
       'no shard responds',
       async () => ((await read(first, 'fleet')) as Schemas['FleetSummary']).missing_shards.length === 2,
     );

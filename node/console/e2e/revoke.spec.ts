@@ -2,8 +2,11 @@ import { spawn, spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 import { cluster, expect, expectAccessible, test } from './fixtures';
 
-test('a stolen device is revoked, goes, stays out, and the audit log says who did it', async ({ page, api }) => {
-  // A real client with the certificate that `umbel dev` makes, at another node than the console's.
+test('a revoked device is disconnected and cannot reconnect, and the audit log names the user', async ({
+  page,
+  api,
+}) => {
+  // A real client with the certificate from `umbel dev`. It connects to a different node than the console.
   const file = (name: string) => join(cluster.data, name);
   const port = cluster.nodes[1]?.mqtts.split(':').at(-1) ?? '';
   const client = ['-h', 'localhost', '-p', port, '-i', 'lamp', '-t', '$aws/things/lamp/shadow/get/accepted'];

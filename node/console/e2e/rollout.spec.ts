@@ -2,7 +2,7 @@ import type { Schemas } from '../src/lib/api';
 import { expect, expectAccessible, tabTo, test } from './fixtures';
 
 test('by keyboard alone, a configuration is rolled out, stopped by its gate and rolled back', async ({ page, api }) => {
-  // Simulated devices refuse whatever has a member `fail`. The name is the last of all, so that this one wins.
+  // Simulated devices reject a configuration with the field `fail`. This name sorts last, so it takes precedence.
   const versions = { 'v7.0': { interval: 30 }, 'v7.1': { interval: 5, fail: 'the sensor is too slow' } };
   const devices = ['sim-0011', 'sim-0012', 'sim-0013', 'sim-0014'];
   for (const id of devices) await api.patch(`devices/${id}`, { type: 'probe' });

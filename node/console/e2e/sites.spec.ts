@@ -1,9 +1,9 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { startDev } from './dev.js';
-import { consoleOf, expect, expectAccessible, test } from './fixtures';
+import { consoleUrl, expect, expectAccessible, test } from './fixtures';
 
-test('a linked site shows what waits for it, and what was lost in a merge', async ({ page, api }) => {
+test('a linked site shows its pending changes and the values lost in merge conflicts', async ({ page, api }) => {
   const { cluster: site, stop } = await startDev([], { UMBEL__CLUSTER__SHARDS: '2' });
   const atSite = async (method: string, path: string, body?: object) => {
     const token = (await readFile(join(site.data, 'state/local-admin-token'), 'utf8')).trim();
@@ -21,7 +21,7 @@ test('a linked site shows what waits for it, and what was lost in a merge', asyn
     await atSite('PUT', 'devices/depot-gate', {});
     await atSite('PATCH', shadow, { desired: { mode: '<b>night</b>' } });
     await api.patch(shadow, { desired: { mode: 'away' } });
-    const { token } = await api.post<{ token: string }>('sites/depot/link/token', { urls: [consoleOf(0)] });
+    const { token } = await api.post<{ token: string }>('sites/depot/link/token', { urls: [consoleUrl(0)] });
     await atSite('POST', 'site-links', { token });
     await expect.poll(async () => (await api.get<{ items: [] }>('sites/depot/conflicts')).items.length).toBe(1);
     await stop();

@@ -1,5 +1,5 @@
-// Fails if a page makes a browser with an empty cache fetch more than it may: `node scripts/budget.js BUILT-FOLDER`.
-// What a page fetches later, when it is needed (the editor, outlines of countries), does not count.
+// Fails if a page exceeds its download budget with an empty cache: `node scripts/budget.js BUILT-FOLDER`.
+// Lazily loaded files, such as the editor and country outlines, do not count.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';

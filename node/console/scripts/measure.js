@@ -6,7 +6,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { chromium } from '@playwright/test';
 import { BROWSER } from '../e2e/browser.js';
-import { startDev, until } from '../e2e/dev.js';
+import { startDev, waitUntil } from '../e2e/dev.js';
 
 const { values } = parseArgs({
   options: {
@@ -19,8 +19,8 @@ const { values } = parseArgs({
 });
 const [DEVICES, SECONDS, EVENTS] = [Number(values.devices), Number(values.seconds), Number(values.events)];
 /** Devices that keep a connection and update their shadows. */
-const TALKERS = 200;
-/** Ten times a second one more device comes and one goes, so that counts never rest and pages never stop reading. */
+const ACTIVE_DEVICES = 200;
+/** On each tick one device connects and one disconnects, so that counts keep changing and pages keep reloading. */
 const TICK_MS = 100;
 const VIEWERS = [
   '/',
@@ -61,7 +61,7 @@ async function register() {
       const site = number % Math.ceil(DEVICES / 200);
       const body = JSON.stringify({ type: `type-${number % 5}`, site: `site-${site}`, region: `region-${site % 20}` });
       const put = { method: 'PUT', headers: { 'Content-Type': 'application/json' }, body };
-      await until(`d-${number} is made`, async () =>
+      await waitUntil(`d-${number} is made`, async () =>
         (await (await fetch(`${origin}/api/v1/devices/d-${number}`, put)).text()).includes('"state"'),
       );
     }
@@ -70,21 +70,21 @@ async function register() {
 }
 
 function makeEvents() {
-  const talkers = Array.from({ length: TALKERS }, (_, number) => device(number));
-  let [passing, ticks, sent] = [device(TALKERS), 0, 0];
+  const talkers = Array.from({ length: ACTIVE_DEVICES }, (_, number) => device(number));
+  let [passing, ticks, sent] = [device(ACTIVE_DEVICES), 0, 0];
   const began = performance.now();
   setInterval(() => {
     passing.destroy();
-    passing = device(TALKERS + (++ticks % (DEVICES - TALKERS)));
+    passing = device(ACTIVE_DEVICES + (++ticks % (DEVICES - ACTIVE_DEVICES)));
     for (; sent + 2 * ticks < ((performance.now() - began) * EVENTS) / 1000; sent++) {
-      const topic = prefixed(`$aws/things/d-${sent % TALKERS}/shadow/update`);
-      talkers[sent % TALKERS]?.write(packet(0x30, topic, Buffer.from(`{"state":{"reported":{"n":${sent}}}}`)));
+      const topic = prefixed(`$aws/things/d-${sent % ACTIVE_DEVICES}/shadow/update`);
+      talkers[sent % ACTIVE_DEVICES]?.write(packet(0x30, topic, Buffer.from(`{"state":{"reported":{"n":${sent}}}}`)));
     }
   }, TICK_MS);
 }
 
-/** Percent of a core that the node takes. Linux counts in hundredths of a second. @param {number} pid */
-async function share(pid) {
+/** Measures the node's CPU use in percent of a core. Linux counts in 10 ms ticks. @param {number} pid */
+async function cpuPercent(pid) {
   const ticks = () =>
     (readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ')[1] ?? '')
       .split(' ')
@@ -114,25 +114,25 @@ try {
       const shown = await page.waitForFunction((usable) => document.querySelector(usable) && performance.now(), usable);
       times.push(Number(await shown.jsonValue()));
       await page.close();
-      // The next one finds no counts that were kept.
+      // Let the cached counts expire before the next measurement.
       await pause(2000);
     }
     console.log(`${path} with ${DEVICES} devices and an empty cache, usable after ms: ${spread(times, 0)}`);
   }
 
-  // In turns, so that what drifts is in both.
+  // Alternate the two measurements, so that drift affects both equally.
   const [alone, costs] = /** @type {[number[], number[]]} */ ([[], []]);
   for (let round = 0; round < Number(values.rounds); round++) {
-    const without = await share(node.pid);
+    const without = await cpuPercent(node.pid);
     const pages = [];
     for (const path of VIEWERS) {
       pages.push(await browser.newPage());
       await pages.at(-1)?.goto(origin + path);
     }
-    costs.push((await share(node.pid)) - without);
+    costs.push((await cpuPercent(node.pid)) - without);
     alone.push(without);
     for (const page of pages) await page.close();
-    // A node of a cluster reads the events of the others for a minute after its last reader left.
+    // A node keeps reading the other nodes' events for a minute after its last subscriber has left.
     if (values.nodes !== '1') await pause(61_000);
   }
   console.log(`the node at ${EVENTS} events/s, % of a core: ${spread(alone, 1)}`);

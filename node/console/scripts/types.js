@@ -8,7 +8,7 @@ if (!source) throw new Error('name a node, like http://127.0.0.1:8080, or a file
 const text = /^https?:/.test(source)
   ? await (await fetch(new URL('/api/openapi.json', source))).text()
   : await readFile(source, 'utf8');
-// Failures are the same for all operations, and are read in one place: they would be four fifths of the file.
+// Omit error responses, which would be 80% of the file. All operations share them, and one module parses them.
 const document = JSON.stringify(
   JSON.parse(text, (key, /** @type {unknown} */ value) => (/^[45]\d\d$/.test(key) ? undefined : value)),
 );

@@ -25,7 +25,7 @@ function options({ revision, dryRun, signal }: Conditions) {
   return { query: { dry_run: dryRun }, headers: revision ? { 'If-Match': `"${revision}"` } : undefined, signal };
 }
 
-async function exactly<T>(answer: Promise<Response>, parse = parseVerbatim): Promise<T> {
+async function parseResponse<T>(answer: Promise<Response>, parse = parseVerbatim): Promise<T> {
   return parse(await (await answer).text()) as T;
 }
 
@@ -43,18 +43,18 @@ export const catalog = {
     return items;
   },
   get: <S = Spec>(kinds: string, name: string, signal?: AbortSignal) =>
-    exactly<Resource<S>>(raw('GET', path(kinds, name), { signal }), parseExact),
+    parseResponse<Resource<S>>(raw('GET', path(kinds, name), { signal }), parseExact),
   /** Like `get`, for a resource that is written back: numbers keep their spelling. */
   source: <S = Spec>(kinds: string, name: string, signal?: AbortSignal) =>
-    exactly<Resource<S>>(raw('GET', path(kinds, name), { signal })),
+    parseResponse<Resource<S>>(raw('GET', path(kinds, name), { signal })),
   revisions: (kinds: string, name: string, signal?: AbortSignal) =>
-    exactly<Listing>(raw('GET', `${path(kinds, name)}/revisions`, { signal })),
+    parseResponse<Listing>(raw('GET', `${path(kinds, name)}/revisions`, { signal })),
   create: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
-    exactly<Resource>(raw('POST', `/api/v1/${kinds}`, { body: { name, spec }, ...options(conditions) })),
+    parseResponse<Resource>(raw('POST', `/api/v1/${kinds}`, { body: { name, spec }, ...options(conditions) })),
   replace: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
-    exactly<Resource>(raw('PUT', path(kinds, name), { body: { spec }, ...options(conditions) })),
+    parseResponse<Resource>(raw('PUT', path(kinds, name), { body: { spec }, ...options(conditions) })),
   merge: (kinds: string, name: string, spec: object, conditions: Conditions = {}) =>
-    exactly<Resource>(raw('PATCH', path(kinds, name), { body: { spec }, ...options(conditions) })),
+    parseResponse<Resource>(raw('PATCH', path(kinds, name), { body: { spec }, ...options(conditions) })),
   /** With `force`, deletes the resource even if it has dependents. */
   async remove(kinds: string, name: string, { force = false } = {}): Promise<void> {
     await raw('DELETE', path(kinds, name), { query: { force: force || undefined } });

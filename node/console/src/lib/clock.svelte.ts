@@ -2,7 +2,7 @@ import { timestamp } from './format';
 import { Stored, isBoolean } from './stored.svelte';
 
 /** A smaller difference is network latency, not clock skew. */
-const SKEW_NOTICED_MS = 3000;
+const SKEW_THRESHOLD_MS = 3000;
 
 class Clock {
   /** The node's time in milliseconds, so that relative times are correct even if the browser's clock is wrong. */
@@ -23,9 +23,9 @@ class Clock {
   }
 
   /** Adopts the node's time. */
-  agree(at: string): void {
+  sync(at: string): void {
     const skew = Date.parse(at) - Date.now();
-    this.#skew = Math.abs(skew) > SKEW_NOTICED_MS ? skew : 0;
+    this.#skew = Math.abs(skew) > SKEW_THRESHOLD_MS ? skew : 0;
   }
 
   format(at: string | number): string {

@@ -1,17 +1,17 @@
 /** Device counts, and the likely cause of an outage. */
 import { api, ok, type Schemas } from './api';
 import { load, type Load } from './load.svelte';
-import { STATES, blameOf, type Blame } from './presence';
-import { both } from './query';
+import { STATES, faultDomainOf, type FaultDomain } from './presence';
+import { allOf } from './query';
 import { session } from './session.svelte';
 import type { Tone } from './ui';
 
 export type Counts = Schemas['StateCounts'];
-export type Place = Schemas['PlaceCounts'];
+export type PlaceCounts = Schemas['PlaceCounts'];
 
 /** Query for devices that are unexpectedly offline or stale. */
-export const DOWN = 'state:(offline OR stale) maintenance:false';
-const SAMPLE = 50;
+export const DOWN_QUERY = 'state:(offline OR stale) maintenance:false';
+const SAMPLE_SIZE = 50;
 
 export function loadFleet(): Load<Schemas['FleetSummary'] | undefined> {
   return load(async (signal) => (session.may('devices') ? ok(api.GET('/api/v1/fleet', { signal })) : undefined), {
@@ -21,12 +21,12 @@ export function loadFleet(): Load<Schemas['FleetSummary'] | undefined> {
   });
 }
 
-export const down = (counts: Counts) => counts.offline + counts.stale;
+export const downCount = (counts: Counts) => counts.offline + counts.stale;
 /** The number of devices that should be online. */
-export const expected = (counts: Counts) => counts.online + down(counts);
-export const total = (counts: Counts) => expected(counts) + counts.never + counts.maintenance;
+export const expectedCount = (counts: Counts) => counts.online + downCount(counts);
+export const total = (counts: Counts) => expectedCount(counts) + counts.never + counts.maintenance;
 
-export function parts(counts: Counts): { value: number; tone: Tone; label: string }[] {
+export function barSegments(counts: Counts): { value: number; tone: Tone; label: string }[] {
   return [
     { value: counts.offline, ...STATES.offline },
     { value: counts.stale, ...STATES.stale },
@@ -37,29 +37,31 @@ export function parts(counts: Counts): { value: number; tone: Tone; label: strin
 
 /** Status of a site or region. An outage means that at least half of its devices are down, and at least two. */
 export function health(counts: Counts): { tone: Tone; label: string } {
-  if (expected(counts) === 0) return { tone: 'idle', label: 'no active devices' };
-  if (down(counts) > 1 && down(counts) * 2 >= expected(counts)) return { tone: 'bad', label: 'outage' };
-  return down(counts) * 10 >= expected(counts) ? { tone: 'warn', label: 'degraded' } : { tone: 'ok', label: 'healthy' };
+  if (expectedCount(counts) === 0) return { tone: 'idle', label: 'no active devices' };
+  if (downCount(counts) > 1 && downCount(counts) * 2 >= expectedCount(counts)) return { tone: 'bad', label: 'outage' };
+  return downCount(counts) * 10 >= expectedCount(counts)
+    ? { tone: 'warn', label: 'degraded' }
+    : { tone: 'ok', label: 'healthy' };
 }
 
 export interface Outage {
   /** The most frequent reason. */
   reason: string;
-  blame: Blame | undefined;
+  faultDomain: FaultDomain | undefined;
   /** The median time at which devices with that reason went down. One long-dead device does not affect it. */
   since: string | undefined;
 }
 
 /** Estimates the cause and start of an outage from a sample of the query's down devices. */
 export async function outage(query: string, signal: AbortSignal): Promise<Outage | null> {
-  const q = both(query, DOWN);
+  const q = allOf(query, DOWN_QUERY);
   const counted = await ok(
     api.GET('/api/v1/devices/counts', { params: { query: { q, by: 'reason', limit: 1 } }, signal }),
   );
   const reason = counted.items[0]?.value.toUpperCase();
   if (!reason) return null;
-  const sample = { q: both(q, `reason:${reason}`), limit: SAMPLE };
+  const sample = { q: allOf(q, `reason:${reason}`), limit: SAMPLE_SIZE };
   const { items } = await ok(api.GET('/api/v1/devices', { params: { query: sample }, signal }));
   const times = items.flatMap((device) => device.since ?? []).sort();
-  return { reason, blame: blameOf(reason), since: times[Math.floor((times.length - 1) / 2)] };
+  return { reason, faultDomain: faultDomainOf(reason), since: times[Math.floor((times.length - 1) / 2)] };
 }

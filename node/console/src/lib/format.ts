@@ -1,6 +1,6 @@
 /** Display formats for numbers and times. */
 
-const WHOLE = new Intl.NumberFormat('en');
+const INTEGER_FORMAT = new Intl.NumberFormat('en');
 const UNITS = [
   ['d', 86_400_000],
   ['h', 3_600_000],
@@ -9,7 +9,7 @@ const UNITS = [
 ] as const;
 
 export function count(value: number): string {
-  return WHOLE.format(value);
+  return INTEGER_FORMAT.format(value);
 }
 
 export const UNKNOWN = 'unknown';
@@ -68,10 +68,10 @@ export function timestamp(at: string | number, utc: boolean): string {
 }
 
 /** Converts an API identifier to words: `rolling_back` becomes "rolling back". */
-export function words(name: string): string {
+export function humanize(name: string): string {
   return name.replace(/[_-]/g, ' ').toLowerCase();
 }
 
-export function capital(text: string): string {
+export function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }

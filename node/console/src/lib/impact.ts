@@ -1,11 +1,11 @@
-/** Which devices a change of a resource reaches. */
+/** Determines which devices a resource change affects. */
 import type { Spec } from './catalog';
 import { differences } from './diff';
 import { term } from './query';
-import { activeVersion, audience, type ConfigurationSpec } from './versions';
+import { activeVersion, targetQuery, type ConfigurationSpec } from './versions';
 
 export interface Impact {
-  /** Matches every device that the change can reach. */
+  /** Matches every device that the change can affect. */
   query: string;
   effect: string;
 }
@@ -26,7 +26,7 @@ export function impactOf(kinds: string, name: string, before?: Spec, after?: Spe
     const all = specs as unknown as ConfigurationSpec[];
     if (before && !changes('type', 'site') && new Set(all.map(activeVersion)).size === 1) return undefined;
     const effect = 'Devices receive the active version immediately, without stages or gates.';
-    return { query: union(all.map(audience)), effect };
+    return { query: union(all.map(targetQuery)), effect };
   }
   if (kinds === 'groups' && (before ? changes('policies', 'parent', 'query') : after?.policies && after.query)) {
     const effect = 'Policies, roles and rollouts that use this group follow the change immediately.';

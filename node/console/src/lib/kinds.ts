@@ -1,6 +1,6 @@
 /** Display settings for each resource kind. Only the node validates resources. */
 import type { Resource, Spec } from './catalog';
-import { words } from './format';
+import { humanize } from './format';
 import { isObject } from './json';
 
 export interface Kind {
@@ -208,21 +208,21 @@ export function kindOf(kinds: string): Kind {
 
 /** The name of one resource in a sentence. */
 export function nounOf(kinds: string): string {
-  return kinds === 'authorities' ? 'CA' : words(kindOf(kinds).singular);
+  return kinds === 'authorities' ? 'CA' : humanize(kindOf(kinds).singular);
 }
 
-export function homeOf(kinds: string): string {
+export function listUrl(kinds: string): string {
   return kindOf(kinds).home ?? `/catalog/${kinds}`;
 }
 
 /** The URL of a resource's detail page. */
-export function pageOf(kinds: string, name: string): string {
+export function detailUrl(kinds: string, name: string): string {
   const hasOwn = ['sites', 'configurations', 'rollouts'].includes(kinds);
   return `${hasOwn ? '' : '/catalog'}/${kinds}/${encodeURIComponent(name)}`;
 }
 
 /** Formats a field of a spec as one line. */
-export function cell(resource: Resource, member: string): string {
+export function formatCell(resource: Resource, member: string): string {
   const text = (value: unknown): string => {
     if (typeof value === 'boolean') return value ? 'yes' : 'no';
     if (Array.isArray(value)) return value.map(text).join(value.some(isObject) ? '; ' : ', ');
@@ -233,7 +233,7 @@ export function cell(resource: Resource, member: string): string {
 }
 
 /** The example command that an empty list shows. */
-export function firstCommand(kinds: string): string {
+export function exampleCommand(kinds: string): string {
   const { singular, example, command, onlyName } = kindOf(kinds);
   const document = JSON.stringify({ kind: singular, name: onlyName ?? 'first', spec: example });
   return (

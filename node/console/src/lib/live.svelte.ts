@@ -16,7 +16,7 @@ interface Digest {
 }
 
 /** The node sends a digest at least every five seconds. */
-const SILENCE_MS = 12_000;
+const IDLE_TIMEOUT_MS = 12_000;
 const BACKOFF_MS = [500, 1000, 2000, 5000];
 
 /** Receives the changed topics, or `undefined` if events may have been missed. */
@@ -25,7 +25,7 @@ type Listener = (changed: Topic[] | undefined) => void;
 class Live {
   state = $state<'connecting' | 'live' | 'broken'>('connecting');
   /** Time of the last digest. */
-  heardAt = $state(clock.now);
+  lastDigestAt = $state(clock.now);
   #followed = $state.raw<{ device: string; hear?: (event: FleetEvent) => void }>();
   #listeners: Listener[] = [];
   #failures = 0;
@@ -74,10 +74,10 @@ class Live {
       source = new EventSource(`/api/v1/events/digest${device ? `?client=${encodeURIComponent(device)}` : ''}`);
       source.addEventListener('error', broke);
       source.addEventListener('digest', (frame: MessageEvent<string>) => {
-        after(SILENCE_MS, silent);
+        after(IDLE_TIMEOUT_MS, silent);
         this.#hear(JSON.parse(frame.data) as Digest);
       });
-      after(SILENCE_MS, silent);
+      after(IDLE_TIMEOUT_MS, silent);
     };
     const silent = () => {
       this.state = 'broken';
@@ -91,9 +91,9 @@ class Live {
   }
 
   #hear(digest: Digest): void {
-    clock.agree(digest.at);
+    clock.sync(digest.at);
     this.state = 'live';
-    this.heardAt = Date.parse(digest.at);
+    this.lastDigestAt = Date.parse(digest.at);
     this.#failures = 0;
     // A catalog change can change the user's permissions.
     if (digest.changed.includes('catalog')) void session.refresh();

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { mergePatch, patched } from './merge-patch';
+import { mergePatch, applyPatch } from './merge-patch';
 
 test.each([
   ['{"a":1,"b":{"c":2,"d":3}}', '{"a":1,"b":{"c":4}}', '{"b":{"c":4,"d":null}}'],
@@ -9,5 +9,5 @@ test.each([
 ])('the patch from %s to %s has only what changed, and leads there', (before, after, wanted) => {
   const patch = mergePatch(JSON.parse(before), JSON.parse(after));
   expect(JSON.stringify(patch)).toBe(wanted);
-  expect(JSON.stringify(patched(JSON.parse(before), patch))).toBe(after);
+  expect(JSON.stringify(applyPatch(JSON.parse(before), patch))).toBe(after);
 });

@@ -20,11 +20,11 @@ export const SHARD_TONES: Record<Schemas['ShardState'], Tone> = {
 };
 
 /** Lists the nodes that did not respond. The API returns zero for their counts, and omits their start time. */
-export function silentNodes(nodes: Schemas['Node'][]): number[] {
+export function unresponsiveNodes(nodes: Schemas['Node'][]): number[] {
   return nodes.filter((node) => !node.started_at).map((node) => node.id);
 }
 
 /** Formats a count that only the node itself can report. */
 export function nodeCount(node: Schemas['Node'], field: 'connections' | 'owned' | 'lag'): string {
-  return partialCount(node[field], silentNodes([node]));
+  return partialCount(node[field], unresponsiveNodes([node]));
 }

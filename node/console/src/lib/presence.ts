@@ -1,10 +1,10 @@
 /** Labels for presence states and reasons, and the likely cause of each reason. */
 import type { Schemas } from './api';
-import { words } from './format';
+import { humanize } from './format';
 import type { Tone } from './ui/tone';
 
 export type State = Schemas['State'];
-export type Blame = 'cluster' | 'network' | 'site' | 'device' | 'access' | 'operator';
+export type FaultDomain = 'cluster' | 'network' | 'site' | 'device' | 'access' | 'operator';
 
 export const STATES: Record<State, { tone: Tone; label: string }> = {
   online: { tone: 'ok', label: 'online' },
@@ -13,7 +13,7 @@ export const STATES: Record<State, { tone: Tone; label: string }> = {
   never: { tone: 'idle', label: 'never seen' },
 };
 
-const REASONS: Record<string, [text: string, blame?: Blame]> = {
+const REASONS: Record<string, [text: string, faultDomain?: FaultDomain]> = {
   NEVER_CONNECTED: ['never connected'],
   CONNECTED: ['connected'],
   HEARD_AGAIN: ['active again'],
@@ -35,7 +35,7 @@ const REASONS: Record<string, [text: string, blame?: Blame]> = {
   API_INITIATED_DISCONNECT: ['disconnected through the API', 'operator'],
 };
 
-export const BLAME: Record<Blame, { short: string; advice: string }> = {
+export const FAULT_DOMAINS: Record<FaultDomain, { short: string; advice: string }> = {
   cluster: { short: 'Platform', advice: 'Check the nodes of the cluster first.' },
   network: { short: 'Device or network', advice: 'The devices stopped responding. Check their power and network.' },
   site: {
@@ -51,9 +51,9 @@ export const BLAME: Record<Blame, { short: string; advice: string }> = {
 };
 
 export function reasonText(reason: string | null | undefined): string {
-  return reason ? (REASONS[reason]?.[0] ?? words(reason)) : '';
+  return reason ? (REASONS[reason]?.[0] ?? humanize(reason)) : '';
 }
 
-export function blameOf(reason: string): Blame | undefined {
+export function faultDomainOf(reason: string): FaultDomain | undefined {
   return REASONS[reason]?.[1];
 }

@@ -23,30 +23,30 @@ export const FIELDS: Record<string, string> = {
 };
 
 /** Quotes and escapes a value, if needed, so that a query matches it literally. */
-export function quoted(value: string): string {
+export function quoteValue(value: string): string {
   const isPlain = /^[\p{L}\p{N}_][\p{L}\p{N}_.-]*$/u.test(value) && !/^(and|or|not|to)$/i.test(value);
   return isPlain ? value : `"${value.replace(/["\\]/g, '\\$&')}"`;
 }
 
 export function term(field: string, value: string): string {
-  return `${field}:${quoted(value)}`;
+  return `${field}:${quoteValue(value)}`;
 }
 
 /** Combines queries with AND. Ignores empty ones. */
-export function both(...queries: string[]): string {
+export function allOf(...queries: string[]): string {
   const parts = queries.map((query) => query.trim()).filter((query) => query && query !== '*');
-  return parts.map((query) => (parts.length > 1 && /\sOR\s/.test(outside(query)) ? `(${query})` : query)).join(' ');
+  return parts.map((query) => (parts.length > 1 && /\sOR\s/.test(maskNested(query)) ? `(${query})` : query)).join(' ');
 }
 
 /** Replaces the quoted and parenthesized parts of a query with placeholders. */
-function outside(query: string): string {
+function maskNested(query: string): string {
   let rest = query.replace(/"(\\.|[^"\\])*"/g, '_');
   while (/\([^()]*\)/.test(rest)) rest = rest.replace(/\([^()]*\)/g, '_');
   return rest;
 }
 
 /** The token before the caret: a field name, or a value of `field`. It starts at the offset `from`. */
-export function typing(text: string): { field?: string; prefix: string; from: number } {
+export function tokenAtCaret(text: string): { field?: string; prefix: string; from: number } {
   const value = /([\w.]+):(?:\((?:[^()]*\s)?)?("[^"]*|[^\s():"]*)$/.exec(text);
   if (value?.[1] && value[2] !== undefined) {
     return { field: value[1], prefix: value[2].replace(/^"/, ''), from: text.length - value[2].length };
@@ -56,7 +56,7 @@ export function typing(text: string): { field?: string; prefix: string; from: nu
 }
 
 /** Parses the node's syntax error for a query. Columns count characters, from 1. */
-export function mistake(message: string): { column: number; cause: string } | undefined {
+export function parseSyntaxError(message: string): { column: number; cause: string } | undefined {
   const found = /column (\d+): (.*)/s.exec(message);
   return found?.[2] ? { column: Number(found[1]), cause: found[2] } : undefined;
 }

@@ -1,6 +1,6 @@
 /** Types of rollout specs, which the OpenAPI document leaves open, and labels for rollout states. */
 import type { Schemas } from './api';
-import { words } from './format';
+import { humanize } from './format';
 import type { Tone } from './ui';
 
 export type RolloutStatus = Schemas['RolloutStatus'];
@@ -30,8 +30,8 @@ export interface RolloutSpec {
 }
 
 export const FAILURES = ['failed', 'rejected', 'timed_out', 'expired'];
-const UNDER_WAY = ['queued', 'sent', 'in_progress', 'reverting'];
-const LEFT_OUT = ['canceled', 'skipped'];
+const IN_PROGRESS = ['queued', 'sent', 'in_progress', 'reverting'];
+const EXCLUDED = ['canceled', 'skipped'];
 
 type Counts = Record<string, number>;
 
@@ -47,7 +47,7 @@ const OUTCOMES: Record<string, { tone: Tone; label: string }> = {
 };
 
 /** A rollout that is done has a neutral tone while its outcome is unknown. */
-export function state({ state, outcome }: RolloutStatus): { tone: Tone; label: string } {
+export function rolloutState({ state, outcome }: RolloutStatus): { tone: Tone; label: string } {
   const result = OUTCOMES[outcome ?? ''];
   if (result) return result;
   const tones: Record<string, Tone> = {
@@ -56,21 +56,21 @@ export function state({ state, outcome }: RolloutStatus): { tone: Tone; label: s
     rolling_back: 'info',
     aborting: 'info',
   };
-  return { tone: tones[state] ?? 'idle', label: words(state) };
+  return { tone: tones[state] ?? 'idle', label: humanize(state) };
 }
 
 export function executionTone(status: string): Tone {
   if (FAILURES.includes(status)) return 'bad';
-  if (UNDER_WAY.includes(status)) return 'info';
+  if (IN_PROGRESS.includes(status)) return 'info';
   return status === 'succeeded' ? 'ok' : 'idle';
 }
 
-export function parts(counts: Counts): { value: number; tone: Tone; label: string }[] {
+export function barSegments(counts: Counts): { value: number; tone: Tone; label: string }[] {
   return [
     { value: sum(counts, ['succeeded']), tone: 'ok', label: 'succeeded' },
     { value: sum(counts, FAILURES), tone: 'bad', label: 'failed' },
-    { value: sum(counts, UNDER_WAY), tone: 'info', label: 'in progress' },
-    { value: sum(counts, ['waiting', 'reverted', ...LEFT_OUT]), tone: 'idle', label: 'waiting or unchanged' },
+    { value: sum(counts, IN_PROGRESS), tone: 'info', label: 'in progress' },
+    { value: sum(counts, ['waiting', 'reverted', ...EXCLUDED]), tone: 'idle', label: 'waiting or unchanged' },
   ];
 }
 
@@ -89,7 +89,7 @@ export function stageSizes(stages: Stage[], counts: Counts): { size: number; rel
   });
 }
 
-export function gateWords(gate: Gate = {}): string[] {
+export function describeGate(gate: Gate = {}): string[] {
   return [
     !gate.max_failed && !gate.min_succeeded && 'all succeeded',
     gate.max_failed && `at most ${gate.max_failed} failed`,

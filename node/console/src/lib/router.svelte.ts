@@ -1,5 +1,5 @@
 /** The router. All view state is stored in the URL, so that users can share it. */
-/* eslint-disable svelte/prefer-svelte-reactivity -- addresses are only taken apart here, never kept */
+/* eslint-disable svelte/prefer-svelte-reactivity -- URLs are only parsed here, never stored */
 import { untrack } from 'svelte';
 
 export { link } from './links';

@@ -24,11 +24,11 @@ class Session {
    * resource kind.
    */
   may(area: string, verb: Verb = 'read'): boolean {
-    return this.reach(area, verb) !== undefined;
+    return this.scope(area, verb) !== undefined;
   }
 
   /** The device query that limits a permission, or `*` if it is unlimited. */
-  reach(area: string, verb: Verb = 'read'): string | undefined {
+  scope(area: string, verb: Verb = 'read'): string | undefined {
     return this.me?.rights[area]?.[verb];
   }
 

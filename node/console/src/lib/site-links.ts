@@ -9,6 +9,6 @@ export function linkStatus({ state }: Schemas['SiteLink']): { tone: Tone; label:
   return { tone: TONES[state] ?? 'idle', label: state };
 }
 
-export function toSend(link: Schemas['SiteLink']): string {
+export function formatBacklog(link: Schemas['SiteLink']): string {
   return count(link.to_send) + (link.events_to_send ? ', plus events' : '');
 }

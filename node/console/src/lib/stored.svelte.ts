@@ -33,5 +33,5 @@ export class Stored<T> {
 }
 
 export const isBoolean = (value: unknown): value is boolean => typeof value === 'boolean';
-export const isTexts = (value: unknown): value is string[] =>
+export const isStringArray = (value: unknown): value is string[] =>
   Array.isArray(value) && value.every((item) => typeof item === 'string');

@@ -1,5 +1,5 @@
 /** Versions of a configuration: `v2.10` comes after `v2.9`. */
-import { both, term } from './query';
+import { allOf, term } from './query';
 
 export interface ConfigurationSpec {
   description?: string;
@@ -29,7 +29,7 @@ export function nextVersion(spec: ConfigurationSpec): string {
 }
 
 /** The query for the devices that a configuration applies to. */
-export function audience(spec: ConfigurationSpec): string {
+export function targetQuery(spec: ConfigurationSpec): string {
   const said = (field: 'type' | 'site') => (spec[field] && spec[field] !== '*' ? term(field, spec[field]) : '');
-  return both(said('type'), said('site')) || '*';
+  return allOf(said('type'), said('site')) || '*';
 }

@@ -132,8 +132,8 @@
     {#if live.state === 'broken'}
       <p class="notice warn old">
         <strong role="alert">This data is out of date.</strong>
-        The node last responded <Time at={live.heardAt} />. The console is reconnecting. You can also open it on another
-        node.
+        The node last responded <Time at={live.lastDigestAt} />. The console is reconnecting. You can also open it on
+        another node.
       </p>
     {/if}
     <Outlet />

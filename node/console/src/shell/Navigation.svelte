@@ -1,9 +1,9 @@
 <script lang="ts">
   import { router } from '$lib/router.svelte';
   import { Icon } from '$lib/ui';
-  import { SECTIONS, type Place } from './routes';
+  import { SECTIONS, type NavItem } from './routes';
 
-  let { places }: { places: Place[] } = $props();
+  let { places }: { places: NavItem[] } = $props();
   const first = $derived(`/${router.path.split('/')[1] ?? ''}`);
 </script>
 

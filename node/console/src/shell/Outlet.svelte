@@ -7,7 +7,7 @@
 
   const found = $derived(match(router.path));
   // After a node upgrade, the chunks that this page refers to no longer exist.
-  const NOT_FETCHED = new Error(
+  const CHUNK_LOAD_ERROR = new Error(
     'Cannot load this page. The node is unreachable or was upgraded. Retry to reload the console.',
   );
 </script>
@@ -22,7 +22,7 @@
         {/snippet}
       </svelte:boundary>
     {:catch}
-      <Page title="Page not loaded"><Problem error={NOT_FETCHED} retry={() => location.reload()} /></Page>
+      <Page title="Page not loaded"><Problem error={CHUNK_LOAD_ERROR} retry={() => location.reload()} /></Page>
     {/await}
   {:else}
     <Page title="Not found"><Empty title="This page does not exist"><a href="/">Go to the overview</a></Empty></Page>

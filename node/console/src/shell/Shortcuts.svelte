@@ -5,9 +5,9 @@
   import { Stored, isBoolean } from '$lib/stored.svelte';
   import { theme } from '$lib/theme.svelte';
   import { Dialog } from '$lib/ui';
-  import type { Place } from './routes';
+  import type { NavItem } from './routes';
 
-  let { places, isListed = $bindable() }: { places: Place[]; isListed: boolean } = $props();
+  let { places, isListed = $bindable() }: { places: NavItem[]; isListed: boolean } = $props();
 
   const SECOND_KEY_MS = 1500;
   // Speech input types letters, so users can turn off single-key shortcuts (WCAG 2.1.4).

@@ -10,7 +10,7 @@ export async function isUsed(name: string, signal: AbortSignal): Promise<boolean
   // Without this permission, the family's page can be the only one that the user needs.
   if (!session.may('devices')) return true;
   const profile = () => optional(ok(api.GET('/api/v1/profiles/{name}', { params: { path: { name } }, signal })));
-  if (session.reach('profiles') === '*' && (await profile())) return true;
+  if (session.scope('profiles') === '*' && (await profile())) return true;
   const query = { q: `type:${name} OR attributes.profile:${name}` };
   const { count, missing_shards } = await ok(api.GET('/api/v1/devices/count', { params: { query }, signal }));
   return count === 0 && missing_shards?.length ? undefined : count > 0;

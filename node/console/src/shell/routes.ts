@@ -67,7 +67,7 @@ export function match(path: string): Match | undefined {
   return undefined;
 }
 
-export interface Place {
+export interface NavItem {
   label: string;
   href: string;
   icon: IconName;
@@ -81,7 +81,7 @@ export interface Place {
   family?: string;
 }
 
-export const SECTIONS: { label: string; places: Place[] }[] = [
+export const SECTIONS: { label: string; places: NavItem[] }[] = [
   {
     label: 'Monitor',
     places: [

@@ -6,7 +6,7 @@ import type { components, paths } from './schema';
 export { ApiError, asError, optional, type Dependent } from './error';
 export type Schemas = components['schemas'];
 /** The response body of a GET of this path. */
-export type Answer<Path extends keyof paths> = paths[Path] extends {
+export type ResponseBody<Path extends keyof paths> = paths[Path] extends {
   get: { responses: { 200: { content: { 'application/json': infer Body } } } };
 }
   ? Body

@@ -10,7 +10,7 @@
 
   let hasConnected = $state(false);
 
-  /** A client that sends one message is gone between two polls, so being online is not the test. */
+  /** Checking for the online state is not enough: a client can send one message and disconnect between two polls. */
   async function isUsed(device: Schemas['Device'], signal: AbortSignal): Promise<boolean> {
     if (device.state === 'never' || device.epoch === before.epoch) return false;
     if (before.state === 'never' || device.session?.principal === certificate) return true;

@@ -3,7 +3,7 @@
   import { untrack } from 'svelte';
   import { count, plural } from '../format';
   import { toast } from '../toast.svelte';
-  import { confirmation } from '../trial';
+  import { confirmation } from '../dry-run';
   import { Dialog } from '../ui';
   import { Batch } from './batch.svelte';
   import BatchReport from './BatchReport.svelte';

@@ -1,5 +1,5 @@
 import { ApiError, asError } from '../api/error';
-import { capital } from '../format';
+import { capitalize } from '../format';
 
 const CONCURRENCY = 4;
 const RATE_LIMIT_PAUSE_MS = 2000;
@@ -56,7 +56,7 @@ async function attempt(step: Step, id: string): Promise<Exception | undefined> {
       const status = error instanceof ApiError ? error.status : undefined;
       if (status === 0) return { id, result: 'failed', reason: 'No response. The change may have been applied.' };
       if (status !== 429 || retries === RATE_LIMIT_RETRIES)
-        return { id, result: 'failed', reason: capital(asError(error).message) };
+        return { id, result: 'failed', reason: capitalize(asError(error).message) };
       await new Promise((resolve) => setTimeout(resolve, RATE_LIMIT_PAUSE_MS));
     }
   }

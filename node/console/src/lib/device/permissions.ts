@@ -1,6 +1,6 @@
 import { load } from '../load.svelte';
 import { session, type Verb } from '../session.svelte';
-import { matching } from './registry';
+import { matchingIds } from './registry';
 
 const AREAS = ['devices', 'shadows', 'clients', 'certificates'] as const;
 
@@ -16,18 +16,18 @@ export interface DevicePermissions {
 
 /** Finds out what the user may do with some visible devices. A user can often read more devices than they can change. */
 export function devicePermissions(ids: () => string[]): DevicePermissions {
-  const coversAll = (scope: string) => scope === '*' || scope === session.reach('devices');
+  const coversAll = (scope: string) => scope === '*' || scope === session.scope('devices');
   const byScope = load(
     async (signal) => {
-      const scopes = new Set(AREAS.flatMap((area) => [session.reach(area, 'write'), session.reach(area, 'delete')]));
+      const scopes = new Set(AREAS.flatMap((area) => [session.scope(area, 'write'), session.scope(area, 'delete')]));
       const narrow = [...scopes].filter((scope) => scope !== undefined && !coversAll(scope));
-      const matches = narrow.map(async (scope) => [scope, await matching(ids(), scope, signal)] as const);
+      const matches = narrow.map(async (scope) => [scope, await matchingIds(ids(), scope, signal)] as const);
       return new Map(await Promise.all(matches));
     },
     { on: ['attributes'], pace: 10 },
   );
   const devices = (...permission: Permission) => {
-    const scope = session.reach(...permission);
+    const scope = session.scope(...permission);
     return scope !== undefined && coversAll(scope) ? ids() : (byScope.value?.get(scope) ?? []);
   };
   return {

@@ -6,7 +6,7 @@ import { session } from '../session.svelte';
 const IDS_PER_REQUEST = 50;
 
 /** Returns those of `ids` that exist, are visible to the user, and match the query. */
-export async function matching(ids: string[], q: string | undefined, signal: AbortSignal): Promise<string[]> {
+export async function matchingIds(ids: string[], q: string | undefined, signal: AbortSignal): Promise<string[]> {
   const found: string[] = [];
   for (let at = 0; at < ids.length; at += IDS_PER_REQUEST) {
     let cursor: string | undefined;
@@ -29,7 +29,7 @@ export async function createDevice(id: string, body: Schemas['Registration']): P
     const status = error instanceof ApiError ? error.status : undefined;
     if (status === 412) return undefined;
     if (status !== 404) throw error;
-    const scope = session.reach('devices', 'write') ?? '';
+    const scope = session.scope('devices', 'write') ?? '';
     throw new Error(`The ID ${id} is not available in your scope (${scope}). Choose another.`, { cause: error });
   }
 }

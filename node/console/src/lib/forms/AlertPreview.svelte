@@ -1,4 +1,4 @@
-<!-- @component What an alert rule matches now. `spec` is undefined while the form is invalid. -->
+<!-- @component The current matches of an alert rule. `spec` is undefined while the form is invalid. -->
 <script lang="ts">
   import { request, type Schemas } from '../api';
   import type { Spec } from '../catalog';

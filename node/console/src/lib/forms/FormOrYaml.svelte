@@ -10,10 +10,10 @@
     value: object;
     /** Receives the documents of the edited text. It throws to reject them. */
     onyaml: (documents: unknown[]) => void;
-    /** Why the text cannot be read. `value` is out of date while it is set. */
+    /** The parse error. `value` is out of date while it is set. */
     error?: Error;
     children: Snippet;
-    /** Shown below text that can be read. */
+    /** Shown below the text if it is valid. */
     belowYaml?: Snippet;
   }
 

@@ -1,7 +1,7 @@
 <!-- @component Edits a JSON value that has no schema. Place it in a `.row`. -->
 <script lang="ts">
   import { untrack } from 'svelte';
-  import { capital } from '../format';
+  import { capitalize } from '../format';
   import { parseNumber } from '../json';
   import Entries from './Entries.svelte';
   import FreeValue from './FreeValue.svelte';
@@ -45,7 +45,7 @@
   />
 {/if}
 <select aria-label="Type of {label}" bind:value={() => type, select}>
-  {#each VALUE_TYPES as one (one)}<option value={one}>{capital(one)}</option>{/each}
+  {#each VALUE_TYPES as one (one)}<option value={one}>{capitalize(one)}</option>{/each}
 </select>
 {#if type === 'object' || type === 'list'}
   <div class="nested">

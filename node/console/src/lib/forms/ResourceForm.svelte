@@ -20,13 +20,13 @@
   import { untrack } from 'svelte';
   import { ApiError, asError } from '../api';
   import { differences } from '../diff';
-  import { capital } from '../format';
+  import { capitalize } from '../format';
   import { impactOf, type Impact } from '../impact';
-  import { kindOf, nounOf, pageOf } from '../kinds';
+  import { kindOf, nounOf, detailUrl } from '../kinds';
   import { router } from '../router.svelte';
   import { session } from '../session.svelte';
   import { toast } from '../toast.svelte';
-  import { TYPING_MS } from '../trial';
+  import { DEBOUNCE_MS } from '../dry-run';
   import { Card, Dialog, Field, Problem } from '../ui';
   import AlertPreview from './AlertPreview.svelte';
   import { setForm } from './context';
@@ -71,7 +71,7 @@
       (one) => one.pointer === pointer || (nested && one.pointer.startsWith(`${pointer}/`)),
     );
     const below = found?.pointer.slice(pointer.length + 1);
-    return found && (below ? `\`${below}\`: ${found.detail}` : capital(found.detail));
+    return found && (below ? `\`${below}\`: ${found.detail}` : capitalize(found.detail));
   }
 
   setForm({
@@ -92,7 +92,7 @@
     const timer = setTimeout(async () => {
       const error = await write(tried.spec, { dryRun: true, signal: running.signal }).then(() => undefined, asError);
       if (!running.signal.aborted) checked = { spec: tried.spec, error };
-    }, TYPING_MS);
+    }, DEBOUNCE_MS);
     return () => {
       clearTimeout(timer);
       running.abort();
@@ -111,7 +111,7 @@
     const saved = await write(written, { revision: before?.revision });
     toast(`${before ? 'Saved' : 'Created'} ${nounOf(kinds)} ${saved.name}`);
     if (onsaved) onsaved();
-    else router.go(pageOf(kinds, saved.name));
+    else router.go(detailUrl(kinds, saved.name));
     onclose();
   }
 
@@ -162,7 +162,7 @@
       overwrite.
     </p>
   {/if}
-  {#if kinds === 'alert-rules' && session.reach(kinds, 'write') === '*'}
+  {#if kinds === 'alert-rules' && session.scope(kinds, 'write') === '*'}
     <Card title="Preview"><AlertPreview spec={validSpec} /></Card>
   {/if}
   {#if wasSubmitted && !yamlError}<Problem {error} />{/if}

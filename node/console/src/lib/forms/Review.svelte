@@ -1,10 +1,10 @@
-<!-- @component The last step before a save: the differences, and the number of devices that they reach. -->
+<!-- @component The last step before a save: the differences, and the number of affected devices. -->
 <script lang="ts">
   import type { Resource, Spec } from '../catalog';
   import type { Impact } from '../impact';
   import { load } from '../load.svelte';
-  import Reach from '../parts/Reach.svelte';
-  import { confirmation, countDevices } from '../trial';
+  import AffectedDevices from '../parts/AffectedDevices.svelte';
+  import { confirmation, countDevices } from '../dry-run';
   import { Dialog, Diff } from '../ui';
   import { STORED_SECRET } from './schema';
 
@@ -26,7 +26,7 @@
     if (isLiveRollout) return after.device_count ?? null;
     return impact ? countDevices(impact.query, signal) : 0;
   });
-  // The node shows an old and a new secret alike.
+  // The node redacts old and new secrets to the same placeholder.
   const shown = $derived(
     Object.entries(after.spec).map(([name, value]) => [
       name,
@@ -46,5 +46,5 @@
 >
   <Diff before={before?.spec} after={Object.fromEntries(shown)} />
   {#if impact}<p>{impact.effect}</p>{/if}
-  {#if impact || isLiveRollout}<Reach {trial} atMost={!isLiveRollout} />{/if}
+  {#if impact || isLiveRollout}<AffectedDevices {trial} atMost={!isLiveRollout} />{/if}
 </Dialog>

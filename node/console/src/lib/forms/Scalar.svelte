@@ -53,7 +53,7 @@
       </option>{/each}
   </select>
 {:else if format === 'query'}
-  <!-- The query bar reports only on blur, which is too late for validation and for the question before closing. -->
+  <!-- The query bar reports only on blur, which is too late for validation and the unsaved-changes prompt. -->
   <div oninput={(event) => enter((event.target as HTMLInputElement).value)}>
     <QueryBar eager {label} value={text} onsubmit={enter} />
   </div>

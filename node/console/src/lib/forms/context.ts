@@ -1,7 +1,7 @@
 import { createContext } from 'svelte';
 import type { Spec } from '../catalog';
 
-/** What every field of a schema form can read. */
+/** The state that all fields of a schema form share. */
 export interface FormContext {
   /** The saved spec. It is empty for a new resource. */
   readonly stored: Spec;

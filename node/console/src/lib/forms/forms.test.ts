@@ -21,7 +21,7 @@ test('a form has the fields of its type, and unknown fields that have a value', 
   expect(hintOf(fields[1]?.schema ?? {}, 'chat')).toBe('The server.');
 });
 
-test('another type removes a stored secret and keeps unknown fields', () => {
+test('changing the type removes a stored secret and keeps unknown fields', () => {
   const stored = { type: 'chat', token: 'set', added_later: 1 };
   expect(onlyOfType(SCHEMA, { ...stored, type: 'hook' }, stored)).toEqual({
     type: 'hook',
@@ -30,7 +30,7 @@ test('another type removes a stored secret and keeps unknown fields', () => {
   });
 });
 
-test('a recursive schema ends, and a value that does not fit gets the key/value editor', () => {
+test('schema recursion is bounded, and a mismatched value gets the key/value editor', () => {
   const node = { $ref: '#/components/schemas/Node' };
   const schema = inline(node, { Node: { type: ['object', 'null'], properties: { next: node } } });
   expect([widgetOf(schema, undefined), widgetOf(schema, 'text')]).toEqual(['object', 'free']);
@@ -72,7 +72,7 @@ test('every resource example of the manual can be read', () => {
   for (const { text, kind } of examples) expect(selectResource(parseYaml(text), kind, '').name, text).toBeTruthy();
 });
 
-test('a configuration reaches devices when its active version or its audience changes', () => {
+test('a configuration affects devices when its active version or its target query changes', () => {
   const before = { type: 'meter', versions: { 'v1.0': {} } };
   const versions = { 'v1.0': {}, 'v1.1': {} };
   const query = (change: object) => impactOf('configurations', 'meters', before, { ...before, ...change })?.query;

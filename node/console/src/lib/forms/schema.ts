@@ -1,6 +1,6 @@
 /** Derives a form's fields from a schema of the node's OpenAPI document. */
 import type { Spec } from '../catalog';
-import { capital, words } from '../format';
+import { capitalize, humanize } from '../format';
 import { isObject } from '../json';
 
 export interface Schema {
@@ -39,7 +39,7 @@ export interface FormField {
   isMain: boolean;
 }
 
-/** What the API shows instead of a stored secret. */
+/** The placeholder that the API returns for a stored secret. */
 export const STORED_SECRET = 'set';
 /** Bounds recursive schemas. Deeper values get the key/value editor. */
 const DEPTH_MAX = 16;
@@ -83,7 +83,7 @@ export function fieldsOf(object: Schema, value: Spec): FormField[] {
     const isRequired = Boolean(
       object.required?.includes(name) || schema['x-required-for']?.includes(String(value.type)),
     );
-    const label = schema.title ?? capital(words(name).replace(ACRONYMS, (word) => word.toUpperCase()));
+    const label = schema.title ?? capitalize(humanize(name).replace(ACRONYMS, (word) => word.toUpperCase()));
     return [{ name, label, schema, isRequired, isMain: isRequired || (order?.includes(name) ?? true) }];
   });
 }
@@ -122,7 +122,7 @@ export function hintOf({ description = '' }: Schema, type: unknown): string {
   const text = description.replace(/\s+/g, ' ');
   const parts = text.split(/(?=For `[^:.]*`: )/).map((part) => /^(?:For (`[^:.]*`): )?(.*)/.exec(part) ?? []);
   const own = parts.filter(([, types]) => !types || types.includes(`\`${String(type)}\``));
-  return own.length > 0 ? own.map(([, , rest = '']) => capital(rest)).join('') : text;
+  return own.length > 0 ? own.map(([, , rest = '']) => capitalize(rest)).join('') : text;
 }
 
 /** Removes the fields of other types. A stored secret becomes `null`, because the node keeps an omitted one. */

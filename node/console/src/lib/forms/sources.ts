@@ -1,7 +1,7 @@
 /** The schemas and suggestions that forms read from the node. */
 import { api, ok, request } from '../api';
 import { catalog } from '../catalog';
-import { capital } from '../format';
+import { capitalize } from '../format';
 import { isKind, kindOf } from '../kinds';
 import { session } from '../session.svelte';
 import { inline, type Schema } from './schema';
@@ -18,7 +18,7 @@ let openapi: { components: { schemas: Record<string, Schema> } } | undefined;
 
 export async function specSchema(kinds: string, signal: AbortSignal): Promise<Schema> {
   openapi ??= await request<NonNullable<typeof openapi>>('GET', '/api/openapi.json', { signal });
-  const name = kindOf(kinds).singular.split('-').map(capital).join('');
+  const name = kindOf(kinds).singular.split('-').map(capitalize).join('');
   return inline({ $ref: `${name}Spec` }, openapi.components.schemas);
 }
 

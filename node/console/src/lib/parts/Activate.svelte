@@ -4,9 +4,9 @@
   import { load } from '$lib/load.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Dialog, Diff } from '$lib/ui';
-  import { activeVersion, audience, type ConfigurationSpec } from '$lib/versions';
-  import Reach from './Reach.svelte';
-  import { confirmation, countDevices } from '../trial';
+  import { activeVersion, targetQuery, type ConfigurationSpec } from '$lib/versions';
+  import AffectedDevices from './AffectedDevices.svelte';
+  import { confirmation, countDevices } from '../dry-run';
 
   interface Props {
     resource: Resource<ConfigurationSpec>;
@@ -17,7 +17,7 @@
 
   let { resource, version, ondone, onclose }: Props = $props();
 
-  const q = $derived(audience(resource.spec));
+  const q = $derived(targetQuery(resource.spec));
   const trial = load((signal) => countDevices(q, signal));
 
   async function activate() {
@@ -40,5 +40,5 @@
     configuration in a file, also set <code>active: {version}</code> in that file.
   </p>
   <Diff before={resource.spec.versions[activeVersion(resource.spec)]} after={resource.spec.versions[version]} />
-  <Reach {trial} />
+  <AffectedDevices {trial} />
 </Dialog>

@@ -6,10 +6,10 @@
   import { load } from '../load.svelte';
   import { session } from '../session.svelte';
   import { toast } from '../toast.svelte';
-  import { countDevices } from '../trial';
+  import { countDevices } from '../dry-run';
   import { Button, Dialog } from '../ui';
   import Dependents from './Dependents.svelte';
-  import Reach from './Reach.svelte';
+  import AffectedDevices from './AffectedDevices.svelte';
 
   interface Props {
     kinds: string;
@@ -22,7 +22,7 @@
 
   let { kinds, name, spec, small, ondone }: Props = $props();
 
-  const AFTERWARDS: Record<string, string> = {
+  const CONSEQUENCES: Record<string, string> = {
     users: 'This also deletes the user’s tokens and ends the user’s sessions.',
     tokens: 'Programs that use this token lose access immediately.',
     rollouts: 'This also deletes the rollout’s executions, so you can no longer roll it back. Devices keep the change.',
@@ -77,7 +77,7 @@
       onclose={() => ([isOpen, dependents] = [false, []])}
     >
       {#if force}<Dependents noun={nounOf(kinds)} {dependents} />{/if}
-      <p>This cannot be undone. {AFTERWARDS[kinds]}</p>
-      {#if affected}<Reach {trial} atMost />{/if}
+      <p>This cannot be undone. {CONSEQUENCES[kinds]}</p>
+      {#if affected}<AffectedDevices {trial} atMost />{/if}
     </Dialog>{/key}
 {/if}

@@ -1,16 +1,16 @@
 <!-- @component Lists the dependents that prevent the deletion of a resource. -->
 <script lang="ts">
   import type { Dependent } from '../api';
-  import { words } from '../format';
-  import { KINDS, nounOf, pageOf } from '../kinds';
+  import { humanize } from '../format';
+  import { KINDS, nounOf, detailUrl } from '../kinds';
   import { link } from '../links';
 
   let { noun, dependents }: { noun: string; dependents: Dependent[] } = $props();
 
   function describe({ kind, name }: Dependent): { label: string; href?: string } {
     const kinds = Object.keys(KINDS).find((plural) => KINDS[plural]?.singular === kind);
-    if (kinds) return { label: nounOf(kinds), href: pageOf(kinds, name) };
-    return { label: words(kind), href: kind === 'device' ? link.device(name) : undefined };
+    if (kinds) return { label: nounOf(kinds), href: detailUrl(kinds, name) };
+    return { label: humanize(kind), href: kind === 'device' ? link.device(name) : undefined };
   }
 </script>
 

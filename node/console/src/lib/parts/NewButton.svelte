@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { homeOf, nounOf } from '../kinds';
+  import { listUrl, nounOf } from '../kinds';
   import { session } from '../session.svelte';
   import { Button } from '../ui';
   import ResourceDialog from './ResourceDialog.svelte';
@@ -10,7 +10,7 @@
 
 {#if kinds === 'tokens'}
   <!-- Only that page shows the secret of a new token. -->
-  <Button small href={homeOf(kinds)}>Manage tokens</Button>
+  <Button small href={listUrl(kinds)}>Manage tokens</Button>
 {:else if session.may(kinds, 'write')}
   <Button small icon="plus" onclick={() => (isOpen = true)}>New {nounOf(kinds)}</Button>
 {/if}

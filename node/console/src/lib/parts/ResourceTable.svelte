@@ -1,8 +1,8 @@
 <!-- @component Lists the resources of any kind, with a button to create one. -->
 <script lang="ts">
   import { author, catalog } from '../catalog';
-  import { capital, words } from '../format';
-  import { cell, firstCommand, kindOf, pageOf } from '../kinds';
+  import { capitalize, humanize } from '../format';
+  import { formatCell, exampleCommand, kindOf, detailUrl } from '../kinds';
   import { load } from '../load.svelte';
   import { router } from '../router.svelte';
   import { Card, Empty, Loaded, Time } from '../ui';
@@ -19,13 +19,13 @@
   {#snippet actions()}<NewButton {kinds} />{/snippet}
   <Loaded of={listing}>
     {#snippet children({ items, next, configured = [] })}
-      {const columns = $derived(kind.columns.filter((member) => items.some((one) => cell(one, member))))}
+      {const columns = $derived(kind.columns.filter((member) => items.some((one) => formatCell(one, member))))}
       {#if items.length + configured.length === 0}
         <Empty
           title="No {kinds === 'policies' ? 'custom ' : ''}{kind.label.replace(/^[A-Z](?=[a-z])/, (first) =>
             first.toLowerCase(),
           )} yet"
-          command={firstCommand(kinds)}
+          command={exampleCommand(kinds)}
         >
           {kind.about}
         </Empty>
@@ -35,7 +35,7 @@
             <tr>
               <th>Name</th>
               {#each columns as member, at (member)}<th class={{ 'wide-only': at > 0 }}>
-                  {member === 'rights' ? 'Permissions' : capital(words(member))}
+                  {member === 'rights' ? 'Permissions' : capitalize(humanize(member))}
                 </th>{/each}
               <th class="wide-only">Changed</th>
             </tr>
@@ -44,11 +44,11 @@
             {#each items as resource (resource.name)}
               <tr>
                 <th scope="row">
-                  <a class="truncate" title={resource.name} href={pageOf(kinds, resource.name)}>{resource.name}</a>
+                  <a class="truncate" title={resource.name} href={detailUrl(kinds, resource.name)}>{resource.name}</a>
                 </th>
                 {#each columns as member, at (member)}
                   <td class={{ 'wide-only': at > 0 }}>
-                    <bdi class="truncate" title={cell(resource, member)}>{cell(resource, member)}</bdi>
+                    <bdi class="truncate" title={formatCell(resource, member)}>{formatCell(resource, member)}</bdi>
                   </td>
                 {/each}
                 <td class="muted nowrap wide-only">

@@ -1,6 +1,6 @@
 <script lang="ts">
-  import { count, words } from '../format';
-  import { parts, state, sum, type RolloutStatus } from '../rollouts';
+  import { count, humanize } from '../format';
+  import { barSegments, rolloutState, sum, type RolloutStatus } from '../rollouts';
   import { link } from '../router.svelte';
   import { Bar, Status, Time } from '../ui';
 
@@ -25,14 +25,14 @@
         <th scope="row" class="name">
           <a href={link.rollout(rollout.name)} class="truncate" title={rollout.name}>{rollout.name}</a>
         </th>
-        <td title={rollout.reason ?? rollout.waits_for}><Status {...state(rollout)} /></td>
+        <td title={rollout.reason ?? rollout.waits_for}><Status {...rolloutState(rollout)} /></td>
         <td>
-          {#if rollout.counts}<Bar parts={parts(rollout.counts)} />{/if}
+          {#if rollout.counts}<Bar parts={barSegments(rollout.counts)} />{/if}
         </td>
         <td class="num muted wide-only">{rollout.stage} of {rollout.stages}</td>
         {#if !brief}
           <td class="num wide-only">{rollout.counts ? count(sum(rollout.counts)) : ''}</td>
-          <td class="muted wide-only">{words(rollout.action)}</td>
+          <td class="muted wide-only">{humanize(rollout.action)}</td>
           <td class="muted wide-only"><Time at={rollout.history.at(-1)?.at} /></td>
         {/if}
       </tr>

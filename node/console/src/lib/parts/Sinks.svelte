@@ -2,7 +2,7 @@
 <script lang="ts">
   import { api, ok } from '../api';
   import { duration, partialCount, UNKNOWN } from '../format';
-  import { firstCommand, kindOf } from '../kinds';
+  import { exampleCommand, kindOf } from '../kinds';
   import { load } from '../load.svelte';
   import { link } from '../router.svelte';
   import { SINK_TONES } from '../sinks';
@@ -20,7 +20,7 @@
   <Loaded of={sinks}>
     {#snippet children({ items })}
       {#if items.length === 0}
-        <Empty title="No sinks yet" command={firstCommand('sinks')}>{kindOf('sinks').about}</Empty>
+        <Empty title="No sinks yet" command={exampleCommand('sinks')}>{kindOf('sinks').about}</Empty>
       {:else}
         <table class="table">
           <thead>

@@ -16,9 +16,9 @@
     wide?: boolean;
     /** Text that the user must type before submitting. */
     confirm?: string;
-    /** Whether closing asks first. Default: after any input in a dialog that has a submit button. */
+    /** Whether closing needs confirmation. Default: after any input in a dialog that has a submit button. */
     changed?: boolean;
-    /** The question that closing asks. */
+    /** The confirmation prompt for closing. */
     discard?: string;
     /** Resolves to `false` to stay open. */
     onsubmit?: () => unknown;

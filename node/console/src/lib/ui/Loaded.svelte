@@ -7,10 +7,10 @@
 
   let { of, children }: { of: Load<T>; children: Snippet<[T]> } = $props();
   // While the node is unreachable, the layout shows one warning for the whole page.
-  const isSaid = $derived(live.state === 'broken' && of.value !== undefined);
+  const isReported = $derived(live.state === 'broken' && of.value !== undefined);
 </script>
 
-{#if !isSaid}<Problem error={of.error} retry={of.reload} />{/if}
+{#if !isReported}<Problem error={of.error} retry={of.reload} />{/if}
 {#if of.value !== undefined}
   {@render children(of.value)}
 {:else if of.loading}

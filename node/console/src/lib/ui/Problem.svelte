@@ -1,7 +1,7 @@
 <!-- @component Shows an error, with the node's problem details if it has any. -->
 <script lang="ts">
   import { ApiError } from '../api';
-  import { capital } from '../format';
+  import { capitalize } from '../format';
   import Button from './Button.svelte';
 
   let { error, retry }: { error: Error | undefined; retry?: () => void } = $props();
@@ -20,7 +20,7 @@
           {field.detail}
         </p>
       {:else}
-        <p>{capital(error.message)}</p>
+        <p>{capitalize(error.message)}</p>
       {/each}
       {#if problem?.instance && problem.status === 500}<p class="muted">Request ID: {problem.instance}</p>{/if}
     </div>

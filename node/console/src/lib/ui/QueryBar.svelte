@@ -3,7 +3,7 @@
   import { tick } from 'svelte';
   import { api, ok } from '../api';
   import { count } from '../format';
-  import { FIELDS, mistake, quoted, typing } from '../query';
+  import { FIELDS, parseSyntaxError, quoteValue, tokenAtCaret } from '../query';
   import Icon from './Icon.svelte';
 
   interface Props {
@@ -33,14 +33,14 @@
   let active = $state(-1);
   let known = $state<Record<string, Option[]>>({});
 
-  const at = $derived(typing(text.slice(0, caret)));
+  const at = $derived(tokenAtCaret(text.slice(0, caret)));
   const options = $derived.by(() => {
     const fields = Object.entries(FIELDS).map(([name, hint]) => ({ text: name, hint }));
     const all = at.field === undefined ? fields : (known[`${at.field}:`] ?? []);
     return all.filter((option) => option.text.toLowerCase().startsWith(at.prefix.toLowerCase())).slice(0, OPTIONS_MAX);
   });
   const isShown = $derived(isOpen && options.length > 0);
-  const wrong = $derived(error && mistake(error.message));
+  const wrong = $derived(error && parseSyntaxError(error.message));
   const letters = $derived([...value]);
 
   $effect(() => {
@@ -54,19 +54,19 @@
     );
   });
 
-  function look() {
+  function openSuggestions() {
     caret = input.selectionStart ?? text.length;
     [isOpen, active] = [true, -1];
   }
 
   async function take(option: Option) {
     const isField = at.field === undefined;
-    const word = isField ? option.text + (option.text.endsWith('.') ? '' : ':') : `${quoted(option.text)} `;
+    const word = isField ? option.text + (option.text.endsWith('.') ? '' : ':') : `${quoteValue(option.text)} `;
     const head = text.slice(0, at.from) + word;
     text = head + text.slice(caret);
     await tick();
     input.setSelectionRange(head.length, head.length);
-    look();
+    openSuggestions();
     if (!isField) send();
   }
 
@@ -80,7 +80,7 @@
     const step = event.key === 'ArrowDown' ? 1 : event.key === 'ArrowUp' ? -1 : 0;
     const option = isShown ? options[active] : undefined;
     if (step && isShown) active = (Math.max(active, -step, -1) + step + options.length) % options.length;
-    else if (step) look();
+    else if (step) openSuggestions();
     else if (option && (event.key === 'Enter' || event.key === 'Tab')) void take(option);
     else if (event.key === 'Enter') send();
     else if (event.key === 'Escape' && isShown) isOpen = false;
@@ -108,8 +108,8 @@
     autocomplete="off"
     autocapitalize="off"
     spellcheck="false"
-    oninput={look}
-    onclick={look}
+    oninput={openSuggestions}
+    onclick={openSuggestions}
     onblur={() => (eager ? send() : (isOpen = false))}
     {onkeydown}
   />

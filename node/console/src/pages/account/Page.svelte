@@ -10,7 +10,7 @@
 
   const hasSession = $derived(session.me?.by === 'session');
   // Areas with the same permissions share a line.
-  const rights = $derived.by(() => {
+  const permissions = $derived.by(() => {
     const areas: Record<string, string[]> = {};
     for (const [area, verbs] of Object.entries(session.me?.rights ?? {})) {
       const said = VERBS.filter((verb) => verbs[verb]).map((verb) =>
@@ -50,7 +50,7 @@
   {/if}
   <Card title="Your permissions">
     <dl class="facts">
-      {#each rights as [verbs, areas] (verbs)}<dt>{verbs}</dt>
+      {#each permissions as [verbs, areas] (verbs)}<dt>{verbs}</dt>
         <dd>{areas.join(', ')}</dd>
       {:else}<dt>None</dt>
         <dd>Ask an administrator for a role.</dd>{/each}

@@ -4,7 +4,7 @@
   import { download } from '$lib/download';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Diff, Loaded, Problem, Status, Time, type Tone } from '$lib/ui';
@@ -32,7 +32,7 @@
   }
 </script>
 
-<Missing shards={log.value?.missing_shards} />
+<PartialDataWarning shards={log.value?.missing_shards} />
 <Card flush title="Audit entries">
   {#snippet actions()}
     {#each Object.entries(FILTERS) as [name, label] (name)}<Filter {name} {label} />{/each}

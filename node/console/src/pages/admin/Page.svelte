@@ -8,7 +8,7 @@
 
   let { tab }: { tab?: string } = $props();
 
-  const PARTS = [
+  const TABS = [
     { name: 'users', label: 'Users', area: 'users' },
     { name: 'roles', label: 'Roles', area: 'roles' },
     { name: 'tokens', label: 'Tokens', area: 'tokens' },
@@ -17,7 +17,7 @@
   ];
 </script>
 
-<TabbedPage title="Admin" base="/admin" parts={PARTS} asked={tab}>
+<TabbedPage title="Admin" base="/admin" parts={TABS} asked={tab}>
   {#snippet children(part)}
     {#if part === 'users'}<Users />
     {:else if part === 'roles'}<ResourceTable kinds="roles" />

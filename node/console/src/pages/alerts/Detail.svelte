@@ -2,7 +2,7 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, optional, request } from '$lib/api';
-  import { capital, count } from '$lib/format';
+  import { capitalize, count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Description from '$lib/parts/Description.svelte';
   import { reasonText } from '$lib/presence';
@@ -10,7 +10,7 @@
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Dialog, Field, Loaded, Page, Presence, Problem, Status, Time } from '$lib/ui';
-  import { severityTone, side, stateTone, type Alert } from './alert';
+  import { severityTone, causeLabel, stateTone, type Alert } from './alert';
   import Deliveries from './Deliveries.svelte';
 
   let { id }: { id: string } = $props();
@@ -46,7 +46,7 @@
   const asked = $derived(mayAct ? router.param('action') : '');
   const close = () => router.set({ action: null });
 
-  async function tell(verb: 'acknowledge' | 'silence') {
+  async function submitAction(verb: 'acknowledge' | 'silence') {
     const body = {
       comment: form.comment.trim() || undefined,
       duration: verb === 'silence' ? form.duration : undefined,
@@ -91,8 +91,8 @@
     {#snippet children(one)}
       <section class="notice stack tight {stateTone(one.state)}" aria-label="Cause">
         <p class="headline"><strong><bdi><Description text={one.summary} /></bdi></strong></p>
-        {#if side(one)}<p>
-            <strong>{side(one)}</strong>: <Description
+        {#if causeLabel(one)}<p>
+            <strong>{causeLabel(one)}</strong>: <Description
               text={one.cause_detail ?? ''}
             />.{#if one.cause === 'ours' && session.may('cluster')}
               <a href="/cluster">Check the nodes.</a>{/if}
@@ -145,7 +145,7 @@
               </dd>
               {#if one.description}<dt>Description</dt>
                 <dd><bdi>{one.description}</bdi></dd>{/if}
-              {#if one.group}<dt>{capital(one.by ?? 'group')}</dt>
+              {#if one.group}<dt>{capitalize(one.by ?? 'group')}</dt>
                 <dd><bdi>{one.group}</bdi></dd>{/if}
               {#if !q && one.examples?.length}<dt>Examples</dt>
                 <dd><bdi>{one.examples.join(', ')}</bdi></dd>{/if}
@@ -174,7 +174,12 @@
 
 {#if asked === 'acknowledge' || asked === 'silence'}
   {const verb = $derived(asked)}
-  <Dialog title="{capital(verb)} alert {id}" submit={capital(verb)} onsubmit={() => tell(verb)} onclose={close}>
+  <Dialog
+    title="{capitalize(verb)} alert {id}"
+    submit={capitalize(verb)}
+    onsubmit={() => submitAction(verb)}
+    onclose={close}
+  >
     <p><bdi>{alert.value?.summary}</bdi></p>
     {#if verb === 'silence'}
       <Field label="Duration" hint="The alert sends no notifications during this time.">

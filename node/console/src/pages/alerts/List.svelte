@@ -1,12 +1,12 @@
 <script lang="ts">
   import { request, type Schemas } from '$lib/api';
-  import { capital } from '$lib/format';
+  import { capitalize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Description from '$lib/parts/Description.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { Card, Empty, Loaded, Status, Time } from '$lib/ui';
-  import { severityTone, side, stateTone, type Alert } from './alert';
+  import { severityTone, causeLabel, stateTone, type Alert } from './alert';
 
   let { state }: { state: 'open' | 'resolved' } = $props();
   const URGENCY = ['firing', 'acknowledged', 'pending', 'silenced', 'resolved'];
@@ -40,8 +40,8 @@
                 <a href={link.alert(String(alert.id))}><bdi><Description text={alert.summary} /></bdi></a>
                 <div class="row muted">
                   <span class="chip {severityTone(alert)}">{alert.severity}</span>
-                  {#if side(alert)}<span class="chip">{side(alert)}</span>{/if}
-                  <span><Description text={alert.cause_detail ? capital(alert.cause_detail) : alert.rule} /></span>
+                  {#if causeLabel(alert)}<span class="chip">{causeLabel(alert)}</span>{/if}
+                  <span><Description text={alert.cause_detail ? capitalize(alert.cause_detail) : alert.rule} /></span>
                 </div>
               </div>
               <span class="muted nowrap when"><Time at={alert.resolved_at ?? alert.since} /></span>

@@ -16,4 +16,4 @@ const CAUSES: Partial<Record<string, string>> = { ours: 'Platform', theirs: 'Dev
 
 export const stateTone = (state: string): Tone => STATES[state] ?? 'idle';
 export const severityTone = (alert: Alert): Tone => SEVERITIES[alert.severity] ?? 'idle';
-export const side = (alert: Alert): string | undefined => CAUSES[alert.cause ?? ''];
+export const causeLabel = (alert: Alert): string | undefined => CAUSES[alert.cause ?? ''];

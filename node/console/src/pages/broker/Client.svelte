@@ -3,7 +3,7 @@
   import { api, ok, optional } from '$lib/api';
   import { count, duration } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Figures from '$lib/parts/Figures.svelte';
+  import Stats from '$lib/parts/Stats.svelte';
   import { reasonText } from '$lib/presence';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -61,8 +61,8 @@
       {#if client}
         {const mqtt = $derived(client.session)}
         {#if subscriptions}
-          <Figures
-            figures={[
+          <Stats
+            stats={[
               { label: 'Queued', value: count(client.queued), note: 'not sent yet' },
               { label: 'In flight', value: count(client.inflight), note: 'not acknowledged' },
             ]}

@@ -4,7 +4,7 @@
   import { partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { router } from '$lib/router.svelte';
   import { Card, Empty, Loaded, Status, Time } from '$lib/ui';
@@ -27,7 +27,7 @@
   );
 </script>
 
-<Missing shards={page.value?.missing_shards} />
+<PartialDataWarning shards={page.value?.missing_shards} />
 <Card flush title="MQTT clients">
   {#snippet actions()}<Filter name="prefix" label="Client ID prefix" />{/snippet}
   <Loaded of={page}>

@@ -19,7 +19,7 @@
   ];
   // A user who opens the URL without the permission sees the node's explanation.
   const parts = $derived(
-    TABS.filter(({ name, area, unscoped }) => !unscoped || name === tab || session.reach(area, unscoped) === '*'),
+    TABS.filter(({ name, area, unscoped }) => !unscoped || name === tab || session.scope(area, unscoped) === '*'),
   );
   const client = $derived(router.param('client'));
 </script>

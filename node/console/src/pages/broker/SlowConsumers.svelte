@@ -3,7 +3,7 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Card, Empty, Loaded, Status } from '$lib/ui';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import ClientLink from './ClientLink.svelte';
 
   const slow = load((signal) => ok(api.GET('/api/v1/slow-consumers', { signal })), { every: 10 });
@@ -11,7 +11,7 @@
 
 <Loaded of={slow}>
   {#snippet children({ items, missing_nodes })}
-    <Missing nodes={missing_nodes} />
+    <PartialDataWarning nodes={missing_nodes} />
     <Card flush>
       {#if items.length === 0}
         <Empty title="No slow consumers{missing_nodes?.length ? ' on the nodes that responded' : ''}">

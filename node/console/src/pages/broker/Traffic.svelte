@@ -2,9 +2,9 @@
 <script lang="ts">
   import { api, ok } from '$lib/api';
   import { load } from '$lib/load.svelte';
-  import Figures from '$lib/parts/Figures.svelte';
+  import Stats from '$lib/parts/Stats.svelte';
   import Filter from '$lib/parts/Filter.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import { router } from '$lib/router.svelte';
   import { Loaded } from '$lib/ui';
   import { SAMPLES_PER_MINUTE, total, type Measure } from '../cluster/usage';
@@ -33,9 +33,9 @@
 </div>
 <Loaded of={loaded}>
   {#snippet children(usage)}
-    <Missing nodes={usage.missing_nodes} />
-    <Figures
-      figures={CHARTS.map(({ title, unit, measure }) => ({
+    <PartialDataWarning nodes={usage.missing_nodes} />
+    <Stats
+      stats={CHARTS.map(({ title, unit, measure }) => ({
         label: title,
         value: total(usage, measure),
         note: unit,

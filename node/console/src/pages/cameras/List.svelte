@@ -9,7 +9,7 @@
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Problem, Status, Time } from '$lib/ui';
-  import { MODES, control, nextCursor, type Camera } from './camera';
+  import { MODES, controlRequest, nextCursor, type Camera } from './camera';
   import Settings from './Settings.svelte';
 
   const page = load(
@@ -24,13 +24,13 @@
   let rebooted = $state.raw<Camera>();
 
   const setMode = action(async (camera: Camera, mode: string) => {
-    const { message } = await control<{ message: string }>('POST', 'mode', camera, `/${mode}`);
+    const { message } = await controlRequest<{ message: string }>('POST', 'mode', camera, `/${mode}`);
     toast(message);
     page.reload();
   });
 
   async function reboot(camera: Camera) {
-    toast((await control<{ message: string }>('POST', 'reboot', camera)).message);
+    toast((await controlRequest<{ message: string }>('POST', 'reboot', camera)).message);
   }
 </script>
 

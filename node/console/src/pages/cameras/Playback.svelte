@@ -5,7 +5,7 @@
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
   import { Dialog, Loaded, Time } from '$lib/ui';
-  import { kindText, mediaOf, type Activity } from './camera';
+  import { kindText, mediaUrl, type Activity } from './camera';
   import Player from './Player.svelte';
 
   let { event, camera, onclose }: { event: string; camera: string; onclose: () => void } = $props();
@@ -14,7 +14,7 @@
     { every: 3 },
   );
   const activity = $derived(found.value?.[0]);
-  const address = (url: string | null | undefined) => (activity && url ? mediaOf(activity, url) : undefined);
+  const address = (url: string | null | undefined) => (activity && url ? mediaUrl(activity, url) : undefined);
   // These are strings, so that a reload with the same URLs does not restart the player.
   const recording = $derived(address(activity?.recording_url));
   const picture = $derived(address(activity?.thumbnail_url));

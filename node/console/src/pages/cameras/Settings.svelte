@@ -3,15 +3,16 @@
 A camera's settings. Sends only the changed fields, so that concurrent changes to other fields are kept.
 -->
 <script lang="ts">
-  import { capital, words } from '$lib/format';
+  import { capitalize, humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Dialog, Field, Loaded } from '$lib/ui';
-  import { control, type Camera } from './camera';
+  import { controlRequest, type Camera } from './camera';
 
   let { camera, onclose }: { camera: Camera; onclose: () => void } = $props();
 
-  const named = (...values: string[]) => Object.fromEntries(values.map((value) => [value, capital(words(value))]));
+  const named = (...values: string[]) =>
+    Object.fromEntries(values.map((value) => [value, capitalize(humanize(value))]));
   const LEVELS = named('LOW', 'MEDIUM', 'HIGH');
   const CHOICES: [name: string, label: string, options: Record<string, string>][] = [
     ['resolution', 'Resolution', { R_1080P: '1080p', R_720P: '720p', R_480P: '480p' }],
@@ -32,11 +33,11 @@ A camera's settings. Sends only the changed fields, so that concurrent changes t
     ledRing: 'Light ring',
   };
 
-  const stored = load(() => control<{ settings: Record<string, unknown> }>('GET', 'settings', camera));
+  const stored = load(() => controlRequest<{ settings: Record<string, unknown> }>('GET', 'settings', camera));
   const changes = $state<Record<string, unknown>>({});
 
   async function save() {
-    toast((await control<{ message: string }>('POST', 'settings', camera, '', changes)).message);
+    toast((await controlRequest<{ message: string }>('POST', 'settings', camera, '', changes)).message);
   }
 </script>
 

@@ -7,7 +7,7 @@
   import Pager from '$lib/parts/Pager.svelte';
   import { router } from '$lib/router.svelte';
   import { Card, Empty, Icon, Loaded, Time } from '$lib/ui';
-  import { KINDS, kindText, mediaOf, nextCursor, type Activity, type Camera } from './camera';
+  import { KINDS, kindText, mediaUrl, nextCursor, type Activity, type Camera } from './camera';
   import Playback from './Playback.svelte';
 
   const TILES = 24;
@@ -68,7 +68,7 @@
             <button type="button" onclick={() => open(activity)}>
               <span class="picture">
                 {#if activity.thumbnail_url}
-                  <img src={mediaOf(activity, activity.thumbnail_url)} alt="" loading="lazy" />
+                  <img src={mediaUrl(activity, activity.thumbnail_url)} alt="" loading="lazy" />
                 {:else}
                   <span class="muted">No picture</span>
                 {/if}

@@ -1,6 +1,6 @@
 /** Labels and helpers for the camera API. */
 import { request, type Schemas } from '$lib/api';
-import { capital, words } from '$lib/format';
+import { capitalize, humanize } from '$lib/format';
 
 export type Camera = Schemas['Camera'];
 export type Activity = Schemas['CameraEvent'];
@@ -17,15 +17,15 @@ export const KINDS: Record<string, string> = {
 export const MODES: Record<string, string> = { armed: 'Armed', livestreamonly: 'Live only', privacy: 'Privacy' };
 
 export function kindText({ activity_type: kind }: Activity): string {
-  return kind ? (KINDS[kind] ?? capital(words(kind))) : 'Upload';
+  return kind ? (KINDS[kind] ?? capitalize(humanize(kind))) : 'Upload';
 }
 
 /** Adds the camera ID to a media URL, because event IDs are unique only per camera. */
-export function mediaOf(activity: Activity, url: string): string {
+export function mediaUrl(activity: Activity, url: string): string {
   return url.includes('?') ? url : `${url}?camera_id=${encodeURIComponent(activity.camera_id)}`;
 }
 
-export function control<T>(method: string, what: string, camera: Camera, rest = '', body?: unknown): Promise<T> {
+export function controlRequest<T>(method: string, what: string, camera: Camera, rest = '', body?: unknown): Promise<T> {
   return request<T>(method, `/api/control/${what}/${encodeURIComponent(camera.id)}${rest}`, { body });
 }
 

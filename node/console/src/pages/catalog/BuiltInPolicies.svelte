@@ -1,6 +1,6 @@
 <!-- @component The policies that apply without a catalog resource. -->
 <script lang="ts">
-  import { request, type Answer } from '$lib/api';
+  import { request, type ResponseBody } from '$lib/api';
   import type { Spec } from '$lib/catalog';
   import YamlView from '$lib/forms/YamlView.svelte';
   import { load } from '$lib/load.svelte';
@@ -10,7 +10,7 @@
   import { Button, Card, Loaded } from '$lib/ui';
 
   const PATH = '/api/v1/built-in-policies';
-  const policies = load((signal) => request<Answer<typeof PATH>>('GET', PATH, { signal }), { on: ['catalog'] });
+  const policies = load((signal) => request<ResponseBody<typeof PATH>>('GET', PATH, { signal }), { on: ['catalog'] });
   let overriding = $state.raw<{ called: string; from: Spec }>();
 </script>
 
@@ -26,7 +26,7 @@
                 <span class="chip warn" title={overridden_by}>
                   overridden by {overridden_by === 'catalog' ? 'the catalog policy' : overridden_by}
                 </span>
-              {:else if overridable && session.reach('policies', 'write') === '*'}
+              {:else if overridable && session.scope('policies', 'write') === '*'}
                 <Button small aria-label="Override {name}" onclick={() => (overriding = { called: name, from: spec })}>
                   Override…
                 </Button>

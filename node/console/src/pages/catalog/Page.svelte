@@ -20,7 +20,7 @@
 <TabbedPage title="Catalog" base="/catalog" {parts} asked={kinds}>
   {#snippet children(part)}
     <!-- Stream counters cover all devices, so a role with a device scope cannot read them. -->
-    {#if part === 'streams' && session.reach('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
+    {#if part === 'streams' && session.scope('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
       />{:else}<ResourceTable kinds={part} />{/if}
     {#if part === 'policies'}<BuiltInPolicies />{/if}
   {/snippet}

@@ -3,16 +3,16 @@
   import { api, ok } from '$lib/api';
   import { partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import NewButton from '$lib/parts/NewButton.svelte';
   import { link } from '$lib/router.svelte';
   import { Card, Loaded, Time } from '$lib/ui';
 
-  const OF_PROFILE = 'profile:';
+  const PROFILE_PREFIX = 'profile:';
   const streams = load((signal) => ok(api.GET('/api/v1/stream-status', { signal })), { on: ['catalog'], every: 5 });
 </script>
 
-<Missing nodes={streams.value?.missing_nodes} />
+<PartialDataWarning nodes={streams.value?.missing_nodes} />
 <Card flush title="Streams">
   {#snippet actions()}<NewButton kinds="streams" />{/snippet}
   <Loaded of={streams}>
@@ -33,8 +33,8 @@
             <tr>
               <th scope="row">
                 {#if stream.built_in}{stream.name} <span class="chip">built in</span>
-                {:else if stream.name.startsWith(OF_PROFILE)}
-                  <a class="truncate" href={link.resource('profiles', stream.name.slice(OF_PROFILE.length))}>
+                {:else if stream.name.startsWith(PROFILE_PREFIX)}
+                  <a class="truncate" href={link.resource('profiles', stream.name.slice(PROFILE_PREFIX.length))}>
                     {stream.name}
                   </a>
                 {:else}<a class="truncate" href={link.resource('streams', stream.name)}>{stream.name}</a>{/if}

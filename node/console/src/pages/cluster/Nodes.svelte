@@ -1,6 +1,6 @@
 <script lang="ts">
   import { api, ok, type Schemas } from '$lib/api';
-  import { capital, count } from '$lib/format';
+  import { capitalize, count } from '$lib/format';
   import { NODE_TONES, nodeCount } from '$lib/nodes';
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
@@ -10,7 +10,7 @@
 
   let { nodes, onchange }: { nodes: Node[]; onchange: () => void } = $props();
 
-  const ORDERS = {
+  const ACTIONS = {
     drain: [
       'Drain',
       'Draining moves the node’s shards and clients to other nodes, so that you can stop it. Its devices reconnect.',
@@ -22,12 +22,12 @@
     ],
   } as const;
 
-  let asked = $state<{ order: keyof typeof ORDERS; node: Node }>();
+  let asked = $state<{ order: keyof typeof ACTIONS; node: Node }>();
   let force = $state(false);
   const isAway = (node: Node) => node.state === 'down' || node.state === 'unreachable';
   const isMixed = $derived(new Set(nodes.flatMap((node) => node.version ?? [])).size > 1);
 
-  async function send(order: keyof typeof ORDERS, { id }: Node) {
+  async function send(order: keyof typeof ACTIONS, { id }: Node) {
     const params = { path: { node: id } };
     if (order === 'remove') await ok(api.POST('/api/v1/cluster/nodes/{node}/remove', { params, body: { force } }));
     else await ok(api.POST(`/api/v1/cluster/nodes/{node}/${order}`, { params, body: {} }));
@@ -35,7 +35,7 @@
     onchange();
   }
 
-  function ask(order: keyof typeof ORDERS, node: Node) {
+  function confirmAction(order: keyof typeof ACTIONS, node: Node) {
     [asked, force] = [{ order, node }, false];
   }
 </script>
@@ -70,7 +70,7 @@
           </th>
           <td>
             <Status tone={NODE_TONES[node.state]} label={node.state} />
-            {#each node.why as why, at (at)}<p class="muted">{capital(why)}</p>{/each}
+            {#each node.why as why, at (at)}<p class="muted">{capitalize(why)}</p>{/each}
           </td>
           <td class="muted nowrap wide-only">{node.address ?? '–'} <bdi>{node.zone}</bdi></td>
           <td class={['wide-only', isMixed ? 'warn toned' : 'muted']}>{node.version ?? '–'}</td>
@@ -81,18 +81,27 @@
           <td class="num wide-only">{nodeCount(node, 'lag')}</td>
           <td class="num">
             {#if nodes.length > 1 && session.may('cluster', 'write')}
-              {#if node.draining}<Button small aria-label="Undrain node {node.id}" onclick={() => ask('undrain', node)}>
+              {#if node.draining}<Button
+                  small
+                  aria-label="Undrain node {node.id}"
+                  onclick={() => confirmAction('undrain', node)}
+                >
                   Undrain…
                 </Button>
               {:else if !isAway(node)}<Button
                   small
                   aria-label="Drain node {node.id}"
-                  onclick={() => ask('drain', node)}
+                  onclick={() => confirmAction('drain', node)}
                 >
                   Drain…
                 </Button>{/if}
               {#if node.drained || isAway(node)}
-                <Button small variant="danger" aria-label="Remove node {node.id}" onclick={() => ask('remove', node)}>
+                <Button
+                  small
+                  variant="danger"
+                  aria-label="Remove node {node.id}"
+                  onclick={() => confirmAction('remove', node)}
+                >
                   Remove…
                 </Button>
               {/if}
@@ -107,15 +116,15 @@
 {#if asked}
   {const { order, node } = $derived(asked)}
   <Dialog
-    title="{ORDERS[order][0]} node {node.id}"
-    submit={ORDERS[order][0]}
+    title="{ACTIONS[order][0]} node {node.id}"
+    submit={ACTIONS[order][0]}
     changed={false}
     danger={order === 'remove'}
     confirm={order === 'undrain' ? undefined : `node ${node.id}`}
     onsubmit={() => send(order, node)}
     onclose={() => (asked = undefined)}
   >
-    <p>{ORDERS[order][1]}</p>
+    <p>{ACTIONS[order][1]}</p>
     {#if order === 'remove' && isAway(node)}
       <label class="row">
         <input type="checkbox" bind:checked={force} /> Force: the node is lost, so remove it without waiting for its replicas

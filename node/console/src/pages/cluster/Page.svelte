@@ -3,8 +3,8 @@
   import { api, ok, type Schemas } from '$lib/api';
   import { count, partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import { silentNodes } from '$lib/nodes';
-  import Figures from '$lib/parts/Figures.svelte';
+  import { unresponsiveNodes } from '$lib/nodes';
+  import Stats from '$lib/parts/Stats.svelte';
   import Sinks from '$lib/parts/Sinks.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Command, Dialog, Loaded, Page, Problem, Time } from '$lib/ui';
@@ -45,8 +45,8 @@
   <Problem error={invite.error} />
   <Loaded of={cluster}>
     {#snippet children({ whole, nodes, shards })}
-      <Figures
-        figures={[
+      <Stats
+        stats={[
           {
             label: 'Nodes up',
             value: count(whole.nodes_up),
@@ -69,14 +69,14 @@
             label: 'Connections',
             value: partialCount(
               nodes.reduce((sum, node) => sum + node.connections, 0),
-              silentNodes(nodes),
+              unresponsiveNodes(nodes),
             ),
           },
         ]}
       />
       <Nodes {nodes} onchange={cluster.reload} />
       <Shards {shards} />
-      {#if session.reach('cluster') === '*'}<Resources />{/if}
+      {#if session.scope('cluster') === '*'}<Resources />{/if}
     {/snippet}
   </Loaded>
   {#if session.may('sinks')}<Sinks />{/if}

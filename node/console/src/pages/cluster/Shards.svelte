@@ -1,7 +1,7 @@
 <!-- @component All shards with their owners, and the causes of unhealthy ones. -->
 <script lang="ts">
   import type { Schemas } from '$lib/api';
-  import { capital, words } from '$lib/format';
+  import { capitalize, humanize } from '$lib/format';
   import { SHARD_TONES } from '$lib/nodes';
   import { Card, Status } from '$lib/ui';
 
@@ -29,7 +29,7 @@
       {#each shards.toSorted((one, other) => one.id - other.id) as { id, state, owner } (id)}
         <span
           class={[state === 'ok' ? 'idle' : 'troubled', state !== 'ok' && SHARD_TONES[state]]}
-          title="Shard {id}: {words(state)}"
+          title="Shard {id}: {humanize(state)}"
         >
           {owner ?? '×'}
         </span>
@@ -39,9 +39,9 @@
       <p>
         <Status
           tone={SHARD_TONES[shard.state]}
-          label="{ids.length === 1 ? `Shard ${shard.id}` : `${ids.length} shards`}: {words(shard.state)}"
+          label="{ids.length === 1 ? `Shard ${shard.id}` : `${ids.length} shards`}: {humanize(shard.state)}"
         />
-        <span class="muted">· {capital(shard.why.join('; '))}</span>
+        <span class="muted">· {capitalize(shard.why.join('; '))}</span>
       </p>
     {/each}
   </div>

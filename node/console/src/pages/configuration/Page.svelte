@@ -5,11 +5,11 @@
   import { pretty } from '$lib/json';
   import { load } from '$lib/load.svelte';
   import Activate from '$lib/parts/Activate.svelte';
-  import { both } from '$lib/query';
+  import { allOf } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
-  import { activeVersion, audience, versionNumber, versions, type ConfigurationSpec } from '$lib/versions';
+  import { activeVersion, targetQuery, versionNumber, versions, type ConfigurationSpec } from '$lib/versions';
   import NewVersion from './NewVersion.svelte';
 
   let { name }: { name: string } = $props();
@@ -18,7 +18,7 @@
     on: ['catalog'],
   });
   const spec = $derived(resource.value?.spec);
-  const devices = $derived(spec && audience(spec));
+  const devices = $derived(spec && targetQuery(spec));
   const running = load(
     async (signal) => {
       if (!devices || !session.may('devices')) return undefined;
@@ -58,7 +58,7 @@
     {#snippet children({ spec, changed_at, changed_by })}
       <p class="muted">
         {#if spec.description}<bdi>{spec.description}</bdi> ·{/if}
-        Applies to <a href={link.devices(both(audience(spec)))}>{devices === '*' ? 'all devices' : devices}</a> ·
+        Applies to <a href={link.devices(allOf(targetQuery(spec)))}>{devices === '*' ? 'all devices' : devices}</a> ·
         changed
         <Time at={changed_at} /> by {author(changed_by)}
       </p>
@@ -77,7 +77,7 @@
                   </th>
                   <td class="num">
                     {#if runs(version) > 0}
-                      <a href={link.devices(both(audience(spec), `config_version:${version}`))}>
+                      <a href={link.devices(allOf(targetQuery(spec), `config_version:${version}`))}>
                         {partialCount(runs(version), running.value?.missing_shards)}
                       </a>
                     {:else if running.value}<span class="muted">

@@ -3,22 +3,22 @@
   import { author, catalog } from '$lib/catalog';
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Figures from '$lib/parts/Figures.svelte';
+  import Stats from '$lib/parts/Stats.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Loaded, Page, Time } from '$lib/ui';
-  import { activeVersion, audience, versions, type ConfigurationSpec } from '$lib/versions';
+  import { activeVersion, targetQuery, versions, type ConfigurationSpec } from '$lib/versions';
 
-  const FIRST = `echo '{"kind": "configuration", "name": "sensors", "spec": {"type": "sensor", "versions": {"v1.0": {"interval": 30}}}}' | umbel ctl apply -f -`;
+  const EXAMPLE = `echo '{"kind": "configuration", "name": "sensors", "spec": {"type": "sensor", "versions": {"v1.0": {"interval": 30}}}}' | umbel ctl apply -f -`;
 
   const listing = load((signal) => catalog.page<ConfigurationSpec>('configurations', router.param('cursor'), signal), {
     on: ['catalog'],
   });
   const progress = load(
     async (signal) =>
-      session.reach('cluster') === '*' ? ok(api.GET('/api/v1/cluster/configurations', { signal })) : undefined,
+      session.scope('cluster') === '*' ? ok(api.GET('/api/v1/cluster/configurations', { signal })) : undefined,
     { on: ['catalog'], every: 10 },
   );
   let isNew = $state(false);
@@ -33,8 +33,8 @@
 
   {#if progress.value && listing.value?.items.length}
     {const { following, waiting, misfits, left_alone } = $derived(progress.value)}
-    <Figures
-      figures={[
+    <Stats
+      stats={[
         { label: 'Up to date', value: count(following), tone: following > 0 ? 'ok' : 'idle' },
         { label: 'Pending', value: count(waiting), tone: waiting > 0 ? 'info' : 'idle' },
         {
@@ -50,7 +50,7 @@
     <Loaded of={listing}>
       {#snippet children({ items, next })}
         {#if items.length === 0}
-          <Empty title="No configurations yet" command={FIRST}>
+          <Empty title="No configurations yet" command={EXAMPLE}>
             A configuration holds versioned settings for devices. Each device reports the version that it has applied.
           </Empty>
         {:else}
@@ -67,7 +67,7 @@
                 <tr>
                   <th scope="row"><a class="truncate" title={name} href={link.configuration(name)}>{name}</a></th>
                   <td class="wide-only">
-                    <bdi class="truncate">{audience(spec) === '*' ? 'all devices' : audience(spec)}</bdi>
+                    <bdi class="truncate">{targetQuery(spec) === '*' ? 'all devices' : targetQuery(spec)}</bdi>
                   </td>
                   <td>{activeVersion(spec)}</td>
                   <td class={{ muted: versions(spec)[0] === activeVersion(spec) }}>{versions(spec)[0]}</td>

@@ -2,13 +2,13 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { request, type Schemas } from '$lib/api';
-  import { capital } from '$lib/format';
+  import { capitalize } from '$lib/format';
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Problem, Status, Time } from '$lib/ui';
   import { status, type Component } from './controller';
 
-  type Order = [label: string, command: string, parameters: Record<string, number>];
+  type ComponentCommand = [label: string, command: string, parameters: Record<string, number>];
 
   interface Props {
     id: string;
@@ -19,7 +19,7 @@
 
   let { id, connector, component, ondone }: Props = $props();
 
-  const ORDERS = new Map<string, Order[]>([
+  const COMMANDS = new Map<string, ComponentCommand[]>([
     [
       'strike',
       [
@@ -45,10 +45,10 @@
       ],
     ],
   ]);
-  const title = $derived(capital(component.name.replaceAll('-', ' ')));
-  const orders = $derived((session.may('devices', 'write') && ORDERS.get(component.kind)) || []);
+  const title = $derived(capitalize(component.name.replaceAll('-', ' ')));
+  const orders = $derived((session.may('devices', 'write') && COMMANDS.get(component.kind)) || []);
 
-  const send = action(async ([, name, parameters]: Order) => {
+  const send = action(async ([, name, parameters]: ComponentCommand) => {
     const body = { name, payload: { connector, number: component.number, ...parameters } };
     const execution = await request<Schemas['Execution']>('POST', `/api/v1/devices/${id}/commands`, { body });
     if (execution.status === 'failed')

@@ -8,7 +8,7 @@
   import { Button, Card, Empty, Loaded, Page, Presence, Time } from '$lib/ui';
   import { CLASSIC, readShadow } from '../device/shadow';
   import ComponentRow from './ComponentRow.svelte';
-  import { components, reading, withColons } from './controller';
+  import { components, formatReading, formatMac } from './controller';
 
   let { id }: { id: string } = $props();
 
@@ -38,10 +38,10 @@
   );
 </script>
 
-<Page title={state.value?.devicename ?? withColons(id)} crumbs={[['Controllers', '/controllers']]}>
+<Page title={state.value?.devicename ?? formatMac(id)} crumbs={[['Controllers', '/controllers']]}>
   {#snippet meta()}
     {#if device.value}<Presence state={device.value.state} />{/if}
-    {#if state.value?.devicename}<span class="mono muted">{withColons(id)}</span>{/if}
+    {#if state.value?.devicename}<span class="mono muted">{formatMac(id)}</span>{/if}
   {/snippet}
   {#snippet actions()}<Button href={link.device(id)}>Timeline and certificates</Button>{/snippet}
   <Loaded of={state}>
@@ -74,7 +74,7 @@
                     {#each sensor?.datapoints ?? [] as point (point.datapointid)}
                       <tr>
                         <td><bdi class="truncate">{point.metric}</bdi></td>
-                        <td class="num"><bdi>{reading(point)}</bdi></td>
+                        <td class="num"><bdi>{formatReading(point)}</bdi></td>
                         <td class="num muted"><Time at={point.at} /></td>
                       </tr>
                     {/each}

@@ -25,7 +25,7 @@
 </script>
 
 <Card title="Import metadata">
-  {#if session.reach('devices', 'write') === '*'}
+  {#if session.scope('devices', 'write') === '*'}
     <div class="stack">
       <Field
         label="Files"

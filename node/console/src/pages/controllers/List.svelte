@@ -7,7 +7,7 @@
   import { router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Card, Empty, Loaded, Presence, Time } from '$lib/ui';
-  import { withColons } from './controller';
+  import { formatMac } from './controller';
 
   const controllers = load(
     (signal) => {
@@ -23,7 +23,7 @@
   );
   const frames = load(
     async (signal) => {
-      if (session.reach('streams') !== '*') return undefined;
+      if (session.scope('streams') !== '*') return undefined;
       const { items } = await ok(api.GET('/api/v1/stream-status', { signal }));
       return items.find(({ name }) => name === 'f2-sensors');
     },
@@ -50,7 +50,7 @@
           <tbody>
             {#each items as device (device.id)}
               <tr>
-                <td><a class="mono nowrap" href="/controllers/{device.id}">{withColons(device.id)}</a></td>
+                <td><a class="mono nowrap" href="/controllers/{device.id}">{formatMac(device.id)}</a></td>
                 <td>
                   {#if device.attributes.deviceid}<bdi class="name">{device.attributes.devicename ?? '–'}</bdi>
                   {:else}<span class="muted">Not in the metadata</span>{/if}

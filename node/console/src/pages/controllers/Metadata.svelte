@@ -10,7 +10,7 @@
   import { Button, Card, Dialog, Empty, Field, Loaded, Problem } from '$lib/ui';
   import { METADATA, TABLES, type Row } from './controller';
 
-  const GOES_WITH: Record<string, string> = {
+  const DELETE_EFFECTS: Record<string, string> = {
     devices:
       'Deleting a controller also deletes its connectors and pins. Deleting a sensor clears its pins and removes it from the registry.',
     connectors: 'This also deletes the connector’s pins.',
@@ -27,7 +27,7 @@
   );
   const columns = $derived(page.value?.columns ?? []);
   const key = $derived(columns[0] ?? 'id');
-  const mayWrite = $derived(session.reach('devices', 'write') === '*');
+  const mayWrite = $derived(session.scope('devices', 'write') === '*');
   let form = $state<{ isNew: boolean; cells: Record<string, string> }>();
   let deleted = $state<string>();
   let wanted = $state('');
@@ -160,7 +160,7 @@
     onsubmit={remove}
     onclose={() => (deleted = undefined)}
   >
-    <p>{GOES_WITH[table] ?? 'This takes effect with the next frame.'}</p>
+    <p>{DELETE_EFFECTS[table] ?? 'This takes effect with the next frame.'}</p>
   </Dialog>
 {/if}
 

@@ -7,7 +7,7 @@
 
   let { tab }: { tab?: string } = $props();
 
-  const PARTS = [
+  const TABS = [
     { name: 'list', label: 'Controllers', area: 'devices' },
     { name: 'metadata', label: 'Metadata', area: 'devices' },
     { name: 'import', label: 'Import', area: 'devices' },
@@ -17,7 +17,7 @@
 {#if tab && /^[0-9a-f]{12}$/.test(tab)}
   {#key tab}<Controller id={tab} />{/key}
 {:else}
-  <TabbedPage title="Controllers" base="/controllers" parts={PARTS} asked={tab}>
+  <TabbedPage title="Controllers" base="/controllers" parts={TABS} asked={tab}>
     {#snippet children(part)}
       {#if part === 'list'}<List />{:else if part === 'metadata'}<Metadata />{:else}<Import />{/if}
     {/snippet}

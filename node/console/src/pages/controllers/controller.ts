@@ -32,7 +32,7 @@ const IMPLIED: Record<string, string[]> = {
   'motion-sensor': ['siren-1'],
 };
 
-const WORDS: Record<string, [on: string, off: string, tone: Tone]> = {
+const STATE_LABELS: Record<string, [on: string, off: string, tone: Tone]> = {
   strike: ['On', 'Off', 'warn'],
   siren: ['Sounding', 'Off', 'bad'],
   'exit-button': ['Pressed', 'Released', 'info'],
@@ -58,15 +58,15 @@ export function components(reported: Record<string, unknown>): Component[] {
 
 /** Door contacts are labeled active or inactive, because the wiring determines which of these means open. */
 export function status(kind: string, isOn: boolean): { label: string; tone: Tone } {
-  const [on, off, tone] = (Object.hasOwn(WORDS, kind) && WORDS[kind]) || ['Active', 'Inactive', 'info'];
+  const [on, off, tone] = (Object.hasOwn(STATE_LABELS, kind) && STATE_LABELS[kind]) || ['Active', 'Inactive', 'info'];
   return isOn ? { label: on, tone } : { label: off, tone: 'idle' };
 }
 
 /** Formats a value with the unit and decimals of its data point. */
-export function reading({ value, decimals, prepend, append }: Schemas['WiredDatapoint']): string {
+export function formatReading({ value, decimals, prepend, append }: Schemas['WiredDatapoint']): string {
   if (value == null) return '–';
   const fixed = value.toFixed(decimals);
   return `${prepend}${Number(fixed) === value ? fixed : String(value)}${append}`;
 }
 
-export const withColons = (mac: string) => mac.replace(/(..)(?!$)/g, '$1:');
+export const formatMac = (mac: string) => mac.replace(/(..)(?!$)/g, '$1:');

@@ -1,7 +1,7 @@
 <script lang="ts">
   import { api, ok, request, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
-  import { words } from '$lib/format';
+  import { humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import RevokeDevice from '$lib/RevokeDevice.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Status, Time, type Tone } from '$lib/ui';
@@ -13,8 +13,8 @@
     { every: 5 },
   );
 
-  function standing({ status, not_after }: Schemas['Certificate']): { tone: Tone; label: string } {
-    if (status !== 'active') return { tone: status === 'revoked' ? 'bad' : 'idle', label: words(status) };
+  function certificateStatus({ status, not_after }: Schemas['Certificate']): { tone: Tone; label: string } {
+    if (status !== 'active') return { tone: status === 'revoked' ? 'bad' : 'idle', label: humanize(status) };
     return not_after && Date.parse(not_after) < clock.now
       ? { tone: 'bad', label: 'expired' }
       : { tone: 'ok', label: status };
@@ -53,7 +53,7 @@
             {#each items as one (one.id)}
               <tr>
                 <td class="mono" title={one.id}>{one.id.slice(0, 8)}</td>
-                <td><Status {...standing(one)} /></td>
+                <td><Status {...certificateStatus(one)} /></td>
                 <td class="nowrap"><Time at={one.not_after} /></td>
                 <td class="wide-only"><Time at={one.last_used} /></td>
                 <td class="wide-only">{one.policies.join(', ')}</td>

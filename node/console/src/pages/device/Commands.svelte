@@ -3,7 +3,7 @@
   import { action } from '$lib/action.svelte';
   import { api, ok, request, type Schemas } from '$lib/api';
   import { parseExact } from '$lib/json';
-  import { words } from '$lib/format';
+  import { humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -155,7 +155,7 @@
                 </td>
                 <td>
                   <div class="row">
-                    <Status tone={executionTone(one.status)} label={words(one.status)} />
+                    <Status tone={executionTone(one.status)} label={humanize(one.status)} />
                     <bdi class="muted outcome">{outcome(one)}</bdi>
                     {#if isOpen && one.deadline}<span class="muted">times out <Time at={one.deadline} /></span>{/if}
                     {#if isOpen && one.id && mayWrite}<Button small onclick={() => cancel.run(one.id ?? '')}>

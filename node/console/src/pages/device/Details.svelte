@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { Schemas } from '$lib/api';
-  import { words } from '$lib/format';
+  import { humanize } from '$lib/format';
   import { term } from '$lib/query';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -76,7 +76,7 @@
         <dd><bdi>{device.session.principal}</bdi></dd>{/if}
     {/if}
     {#if device.evidence}<dt>State based on</dt>
-      <dd>{EVIDENCE[device.evidence] ?? words(device.evidence)}</dd>{/if}
+      <dd>{EVIDENCE[device.evidence] ?? humanize(device.evidence)}</dd>{/if}
     <dt>Created</dt>
     <dd><Time at={device.created_at} absolute /></dd>
   </dl>

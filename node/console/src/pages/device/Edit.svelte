@@ -1,4 +1,4 @@
-<!-- @component Edits a device's record. It sends only the changed fields, and fails if another user was faster. -->
+<!-- @component Edits a device's record. It sends only the changed fields, and fails on a concurrent change. -->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { ApiError, type Schemas } from '$lib/api';

@@ -12,7 +12,7 @@
   import Commands from './Commands.svelte';
   import Details from './Details.svelte';
   import Readings from './Readings.svelte';
-  import Running from './Running.svelte';
+  import ConfigurationStatus from './ConfigurationStatus.svelte';
   import Shadows from './Shadows.svelte';
   import Summary from './Summary.svelte';
   import Timeline from './Timeline.svelte';
@@ -86,7 +86,7 @@
             <Certificates {id} mayWrite={permissions.may('certificates', 'write')} onchange={device.reload} />
           {:else}
             <div class="grid">
-              <div class="stack"><Readings {id} device={known} /><Running {id} device={known} /></div>
+              <div class="stack"><Readings {id} device={known} /><ConfigurationStatus {id} device={known} /></div>
               <div class="stack"><Timeline {id} /><Details device={known} /></div>
             </div>
           {/if}

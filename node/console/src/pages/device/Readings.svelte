@@ -36,7 +36,7 @@
     { every: 5 },
   );
   const metric = $derived(router.param('metric') || (latest.value?.[0]?.[0] ?? ''));
-  const heardAt = $derived(
+  const lastDigestAt = $derived(
     latest.value
       ?.flatMap(([, { at }]) => at ?? [])
       .sort()
@@ -46,13 +46,13 @@
   const from = $derived.by(() => {
     const hoursSince = (at: string | null | undefined) => (at ? (Date.now() - Date.parse(at)) / 3_600_000 : Infinity);
     if (hoursSince(device.created_at) < 0.2) return '-15m';
-    return hoursSince(heardAt) > 20 ? '-7d' : hoursSince(heardAt) > 0.5 ? '-24h' : '-1h';
+    return hoursSince(lastDigestAt) > 20 ? '-7d' : hoursSince(lastDigestAt) > 0.5 ? '-24h' : '-1h';
   });
 </script>
 
 <Card title="Latest telemetry">
   {#snippet actions()}
-    {#if heardAt}<span class="muted"><Time at={heardAt} /></span>{/if}
+    {#if lastDigestAt}<span class="muted"><Time at={lastDigestAt} /></span>{/if}
     {#if metric}<Button small icon="chart" href="/telemetry?device={encodeURIComponent(id)}">All charts</Button>{/if}
   {/snippet}
   <div class="stack">

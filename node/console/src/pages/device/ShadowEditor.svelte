@@ -7,11 +7,11 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   import { action } from '$lib/action.svelte';
   import { asError } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
-  import { mergePatch, patched } from '$lib/merge-patch';
+  import { mergePatch, applyPatch } from '$lib/merge-patch';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Diff, Problem, Status } from '$lib/ui';
   import JsonEditor from '$lib/ui/JsonEditor.svelte';
-  import { unmet, writeDesired, type Shadow } from './shadow';
+  import { shadowDelta, writeDesired, type Shadow } from './shadow';
 
   interface Props {
     id: string;
@@ -38,7 +38,7 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   });
   const change = $derived(draft.value && mergePatch(base.desired, draft.value));
   const isTouched = $derived(text !== pretty(base.desired));
-  const open = $derived(unmet(shadow));
+  const open = $derived(shadowDelta(shadow));
 
   function adopt(next: Shadow, desired = next.desired) {
     [base, text, theirs] = [next, pretty(desired), undefined];
@@ -50,7 +50,7 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   });
 
   const save = action(async () => {
-    const desired = patched(base.desired, change);
+    const desired = applyPatch(base.desired, change);
     theirs = await writeDesired(id, name, base, desired);
     if (!theirs) {
       adopt({ ...base, desired });
@@ -68,7 +68,7 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
       {#if change !== undefined}
         <div class="stack tight">
           <h3>Your change</h3>
-          <Diff before={base.desired} after={patched(base.desired, change)} />
+          <Diff before={base.desired} after={applyPatch(base.desired, change)} />
         </div>
       {/if}
       {#if theirs}
@@ -81,7 +81,11 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
           <Diff before={base.desired} after={next.desired} />
         </div>
         <div class="row">
-          <Button variant="primary" disabled={!draft.value} onclick={() => adopt(next, patched(next.desired, change))}>
+          <Button
+            variant="primary"
+            disabled={!draft.value}
+            onclick={() => adopt(next, applyPatch(next.desired, change))}
+          >
             Reapply my change
           </Button>
           <Button onclick={() => adopt(next)}>Discard my change</Button>

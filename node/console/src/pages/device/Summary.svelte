@@ -2,11 +2,11 @@
 <script lang="ts">
   import { api, ok, request, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
-  import { capital, count, duration, plural } from '$lib/format';
+  import { capitalize, count, duration, plural } from '$lib/format';
   import { isObject } from '$lib/json';
   import { load } from '$lib/load.svelte';
-  import { BLAME, blameOf, reasonText, STATES } from '$lib/presence';
-  import { both, term } from '$lib/query';
+  import { FAULT_DOMAINS, faultDomainOf, reasonText, STATES } from '$lib/presence';
+  import { allOf, term } from '$lib/query';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Time } from '$lib/ui';
@@ -19,12 +19,12 @@
   const id = $derived(device.id);
   const isAway = $derived(device.state === 'offline' || device.state === 'stale');
   const site = $derived(isAway ? device.site : undefined);
-  const blame = $derived(isAway && device.reason ? blameOf(device.reason) : undefined);
+  const faultDomain = $derived(isAway && device.reason ? faultDomainOf(device.reason) : undefined);
 
   const neighbours = load(
     async (signal) => {
       if (!site) return undefined;
-      const q = both(term('site', site), 'maintenance:false');
+      const q = allOf(term('site', site), 'maintenance:false');
       const { items, count, missing_shards } = await ok(
         api.GET('/api/v1/devices/counts', { params: { query: { by: 'state', q } }, signal }),
       );
@@ -69,9 +69,9 @@
       <strong>Never seen.</strong> It was registered <Time at={device.created_at} /> and has not connected.
     {:else}
       <strong title="Since {clock.format(device.since)}">
-        {capital(device.state)} for {duration(Math.max(0, clock.now - Date.parse(device.since)))}
+        {capitalize(device.state)} for {duration(Math.max(0, clock.now - Date.parse(device.since)))}
       </strong>{#if isAway}: {reasonText(device.reason)}{/if}
-      {#if blame && !device.maintenance}<span class="chip">{BLAME[blame].short}</span>{/if}
+      {#if faultDomain && !device.maintenance}<span class="chip">{FAULT_DOMAINS[faultDomain].short}</span>{/if}
     {/if}
   </p>
   {#if device.blocked_until}

@@ -3,8 +3,8 @@
   import { load } from '$lib/load.svelte';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Loaded, Status, Time } from '$lib/ui';
-  import Missing from '$lib/parts/Missing.svelte';
-  import { told, type TimelinePage } from './timeline';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
+  import { describeEntry, type TimelinePage } from './timeline';
 
   let { id }: { id: string } = $props();
   const KINDS = {
@@ -43,11 +43,11 @@
   <div class="stack tight">
     <Loaded of={page}>
       {#snippet children({ items, missing_nodes })}
-        <Missing nodes={missing_nodes} />
+        <PartialDataWarning nodes={missing_nodes} />
         {#if items.length === 0}<p class="muted">No entries found.</p>{/if}
         <ol>
           {#each items as entry, index (index)}
-            {const { tone, text } = $derived(told(entry))}
+            {const { tone, text } = $derived(describeEntry(entry))}
             <li>
               <Status {tone} label={entry.kind} bare />
               <bdi class="grow">{text}</bdi>

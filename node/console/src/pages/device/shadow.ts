@@ -58,7 +58,7 @@ export async function writeDesired(
 }
 
 /** The fields in which `reported` differs from `desired`. */
-export function unmet(shadow: {
+export function shadowDelta(shadow: {
   delta: unknown;
   reported: unknown;
 }): { reported: unknown; desired: unknown } | undefined {

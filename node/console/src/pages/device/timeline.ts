@@ -1,11 +1,11 @@
 /** Labels and tones for timeline entries. */
-import type { Answer } from '$lib/api';
+import type { ResponseBody } from '$lib/api';
 import { isObject } from '$lib/json';
-import { capital } from '$lib/format';
+import { capitalize } from '$lib/format';
 import { reasonText, STATES, type State } from '$lib/presence';
 import type { Tone } from '$lib/ui';
 
-export type TimelinePage = Answer<'/api/v1/devices/{id}/timeline'>;
+export type TimelinePage = ResponseBody<'/api/v1/devices/{id}/timeline'>;
 type Entry = TimelinePage['items'][number];
 
 const EXECUTIONS: Partial<Record<string, Tone>> = {
@@ -23,15 +23,15 @@ export function executionTone(status: string): Tone {
   return EXECUTIONS[status.toLowerCase()] ?? 'idle';
 }
 
-export function told({ kind, summary, details }: Entry): { tone: Tone; text: string } {
+export function describeEntry({ kind, summary, details }: Entry): { tone: Tone; text: string } {
   const { state, reason, status } = isObject(details) ? details : {};
   if (kind === 'presence' && typeof state === 'string' && state in STATES) {
     const { tone, label } = STATES[state as State];
     const why =
       typeof reason === 'string' && (state === 'offline' || state === 'stale') ? `: ${reasonText(reason)}` : '';
-    return { tone, text: capital(label) + why };
+    return { tone, text: capitalize(label) + why };
   }
   if (kind === 'event') return { tone: 'info', text: summary };
   const tone = kind === 'error' ? 'warn' : typeof status === 'string' ? executionTone(status) : 'idle';
-  return { tone, text: capital(summary) };
+  return { tone, text: capitalize(summary) };
 }

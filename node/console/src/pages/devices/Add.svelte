@@ -20,7 +20,7 @@
   const id = $derived(name.trim());
   const nameError = $derived(id === taken ? `The device ${id} already exists. Choose another name.` : idError(id));
   const errors = $derived(draftErrors(draft));
-  const scope = $derived(session.reach('devices', 'write'));
+  const scope = $derived(session.scope('devices', 'write'));
 
   const open = (device: string) => router.go(link.device(device), { replace: true });
 

@@ -4,10 +4,10 @@
   import { clock } from '$lib/clock.svelte';
   import EditFields from '$lib/device/EditFields.svelte';
   import { EDITS, toPatch, type EditInput } from '$lib/device/edits';
-  import Reach from '$lib/parts/Reach.svelte';
+  import AffectedDevices from '$lib/parts/AffectedDevices.svelte';
   import { rolloutName } from '$lib/rollouts';
   import { link, router } from '$lib/router.svelte';
-  import { confirmation, dryRun } from '$lib/trial';
+  import { confirmation, dryRun } from '$lib/dry-run';
   import { Dialog } from '$lib/ui';
 
   let { query, onclose }: { query: string; onclose: () => void } = $props();
@@ -47,7 +47,7 @@
 >
   <p>This applies to all devices that match <code>{query || '*'}</code>, including those that are not on the screen.</p>
   <EditFields edits={CHOICES} bind:input />
-  <Reach {trial} />
+  <AffectedDevices {trial} />
   <p class="muted">
     To change the configuration, or to start with a few devices, <a
       href="/rollouts?new=1&q={encodeURIComponent(query)}"

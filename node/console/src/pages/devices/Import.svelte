@@ -4,11 +4,11 @@
   import { Batch } from '$lib/device/batch.svelte';
   import BatchReport from '$lib/device/BatchReport.svelte';
   import { toRegistration } from '$lib/device/draft';
-  import { createDevice, matching } from '$lib/device/registry';
+  import { createDevice, matchingIds } from '$lib/device/registry';
   import { plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { session } from '$lib/session.svelte';
-  import { confirmation } from '$lib/trial';
+  import { confirmation } from '$lib/dry-run';
   import { Command, Dialog, Field, Loaded } from '$lib/ui';
   import ImportPreview from './ImportPreview.svelte';
   import { readSheet } from './sheet';
@@ -18,7 +18,7 @@
   const BYTES_MAX = 256 * 1024;
   let file = $state.raw<File>();
   let batch = $state.raw<Batch>();
-  const scope = $derived(session.reach('devices', 'write'));
+  const scope = $derived(session.scope('devices', 'write'));
 
   const preview = load(async (signal) => {
     const chosen = file;
@@ -30,7 +30,7 @@
     const sheet = readSheet(csv.rows);
     const valid = sheet.rows.filter((row) => !row.error);
     const ids = valid.map(({ id }) => id);
-    const existing = new Set(await matching(ids, undefined, signal));
+    const existing = new Set(await matchingIds(ids, undefined, signal));
     return { sheet, existing, fresh: valid.filter(({ id }) => !existing.has(id)) };
   });
   const fresh = $derived(preview.value?.fresh ?? []);

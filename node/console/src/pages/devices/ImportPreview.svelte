@@ -1,4 +1,4 @@
-<!-- @component What an import would do with each row. Invalid rows come first. -->
+<!-- @component The planned import action for each row. Invalid rows come first. -->
 <script lang="ts">
   import { LABELS, type Draft, type TextField } from '$lib/device/draft';
   import { count } from '$lib/format';

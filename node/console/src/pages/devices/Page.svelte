@@ -5,15 +5,15 @@
   import { OPERATIONS } from '$lib/device/operations';
   import { partialCount, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
-  import { mistake } from '$lib/query';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
+  import { parseSyntaxError } from '$lib/query';
   import { router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { Stored, isTexts } from '$lib/stored.svelte';
+  import { Stored, isStringArray } from '$lib/stored.svelte';
   import { Button, Card, Dialog, Empty, Page, Problem, QueryBar } from '$lib/ui';
   import Add from './Add.svelte';
   import Bulk from './Bulk.svelte';
-  import { COLUMNS, ON_PHONES, USUAL, chosen } from './columns';
+  import { COLUMNS, PHONE_COLUMNS, DEFAULT_COLUMNS, selectColumns } from './columns';
   import Export from './Export.svelte';
   import Import from './Import.svelte';
   import { DeviceList } from './list.svelte';
@@ -23,7 +23,7 @@
   import Table from './Table.svelte';
   import Views from './Views.svelte';
 
-  const preferred = new Stored<string[] | null>('columns', null, isTexts);
+  const preferred = new Stored<string[] | null>('columns', null, isStringArray);
   const isNarrow = new MediaQuery('max-width: 760px');
   const q = $derived(router.param('q') || undefined);
   const search = $derived(router.param('search').trim() || undefined);
@@ -31,9 +31,9 @@
   const names = $derived(
     router.param('columns')
       ? router.param('columns').split(',')
-      : (preferred.value ?? (isNarrow.current ? ON_PHONES : USUAL)),
+      : (preferred.value ?? (isNarrow.current ? PHONE_COLUMNS : DEFAULT_COLUMNS)),
   );
-  const columns = $derived(chosen(names));
+  const columns = $derived(selectColumns(names));
   let list = $derived(new DeviceList({ q, search, sort }));
   /** A refresh covers only the visible rows, which is not enough after a change to many devices. */
   const restart = () => (list = new DeviceList(list.filter));
@@ -93,7 +93,7 @@
       disabled={list.rows.length === 0}
       onclick={() => (dialog = 'export')}
     />
-    {#if session.may('rollouts', 'write') && session.reach('devices', 'write') === '*'}
+    {#if session.may('rollouts', 'write') && session.scope('devices', 'write') === '*'}
       <!-- A rollout takes only a query, so it would reach more devices than a search shows. -->
       <Button
         disabled={list.rows.length === 0 || Boolean(search)}
@@ -115,8 +115,8 @@
   </div>
   {#if !selection?.ids.size}<Views />{/if}
   {#if selection}<SelectionBar {selection} onchange={restart} />{/if}
-  <Missing shards={counted.value?.missing_shards} />
-  {#if list.error && !mistake(list.error.message)}<Problem error={list.error} retry={counted.reload} />{/if}
+  <PartialDataWarning shards={counted.value?.missing_shards} />
+  {#if list.error && !parseSyntaxError(list.error.message)}<Problem error={list.error} retry={counted.reload} />{/if}
 
   {#if list.rows.length > 0 || !(list.isRead || list.error)}
     <Table

@@ -1,6 +1,6 @@
 <!-- @component Built-in views, and views saved in this browser with their columns. -->
 <script lang="ts">
-  import { DOWN } from '$lib/fleet';
+  import { DOWN_QUERY } from '$lib/fleet';
   import { isObject } from '$lib/json';
   import { link, router } from '$lib/router.svelte';
   import { Stored } from '$lib/stored.svelte';
@@ -13,7 +13,7 @@
 
   const BUILT_IN: View[] = [
     { name: 'All', href: link.devices() },
-    { name: 'Down', href: link.devices(DOWN) },
+    { name: 'Down', href: link.devices(DOWN_QUERY) },
     { name: 'Longest offline', href: `${link.devices('state:offline')}&sort=since` },
     { name: 'Flapping', href: link.devices('flapping:true') },
     { name: 'Never seen', href: link.devices('state:never') },

@@ -38,10 +38,10 @@ export const COLUMNS: Record<string, Column> = {
 
 /** The columns by which the node can sort. */
 export const SORTABLE = ['id', 'state', 'since', 'type', 'site', 'last_seen'];
-export const USUAL = ['state', 'since', 'reason', 'type', 'site', 'firmware', 'configuration'];
-export const ON_PHONES = ['state', 'since'];
+export const DEFAULT_COLUMNS = ['state', 'since', 'reason', 'type', 'site', 'firmware', 'configuration'];
+export const PHONE_COLUMNS = ['state', 'since'];
 
 /** Returns the named columns in table order. */
-export function chosen(names: string[]): [name: string, column: Column][] {
+export function selectColumns(names: string[]): [name: string, column: Column][] {
   return Object.entries(COLUMNS).filter(([name]) => names.includes(name));
 }

@@ -1,12 +1,12 @@
 import { api, asError, ok } from '$lib/api';
 import type { Device } from './columns';
-import { covering, merge, replaceFrom, unread } from './pages';
+import { chunksInRange, merge, replaceFrom, initialChunks } from './pages';
 
-const PAGE = 100;
+const PAGE_SIZE = 100;
 /** Rows to prefetch below the viewport. */
-const AHEAD = 250;
+const PREFETCH_ROWS = 250;
 /** A sorted page costs the node more, and each refresh discards the prefetched rows. */
-const SORTED_AHEAD = 40;
+const SORTED_PREFETCH_ROWS = 40;
 
 /** The parameters that choose and order devices. */
 export interface Filter {
@@ -20,7 +20,7 @@ export class DeviceList {
   error = $state.raw<Error>();
   /** Whether the first page has loaded. */
   isRead = $state(false);
-  #chunks = $state.raw(unread<Device>());
+  #chunks = $state.raw(initialChunks<Device>());
   readonly rows = $derived(this.#chunks.flatMap((chunk) => chunk.items));
   readonly filter: Filter;
   readonly #closed = new AbortController();
@@ -59,7 +59,7 @@ export class DeviceList {
           continue;
         }
         this.#isDue = false;
-        const visible = covering(this.#chunks, this.#seen.first, this.#seen.last);
+        const visible = chunksInRange(this.#chunks, this.#seen.first, this.#seen.last);
         if (this.filter.sort) await this.#read(visible[0] ?? 0);
         // Iterate backwards, because a chunk can split in two.
         else for (const index of visible.reverse()) await this.#read(index);
@@ -72,7 +72,9 @@ export class DeviceList {
   }
 
   #needsMore(): boolean {
-    return !this.#isAtEnd && this.rows.length < this.#seen.last + (this.filter.sort ? SORTED_AHEAD : AHEAD);
+    return (
+      !this.#isAtEnd && this.rows.length < this.#seen.last + (this.filter.sort ? SORTED_PREFETCH_ROWS : PREFETCH_ROWS)
+    );
   }
 
   async #read(index: number): Promise<void> {
@@ -98,7 +100,7 @@ export class DeviceList {
   }
 
   #fetch(cursor: string | undefined) {
-    const query = { ...this.filter, cursor, limit: PAGE };
+    const query = { ...this.filter, cursor, limit: PAGE_SIZE };
     return ok(api.GET('/api/v1/devices', { params: { query }, signal: this.#closed.signal }));
   }
 }

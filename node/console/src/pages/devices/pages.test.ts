@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { covering, merge, replaceFrom, unread, type Chunk } from './pages';
+import { chunksInRange, merge, replaceFrom, initialChunks, type Chunk } from './pages';
 
 type Row = { id: string };
 
@@ -12,10 +12,10 @@ function read(list: string, chunks: Chunk<Row>[], index: number): Chunk<Row>[] {
 
 const shown = (chunks: Chunk<Row>[]) => chunks.map(({ items }) => items.map(({ id }) => id).join('')).join('|');
 
-test('a page that is read again neither repeats nor loses the rows of its neighbours', () => {
-  const chunks = [0, 1, 2].reduce((chunks, index) => read('bdfhjln', chunks, index), unread<Row>());
+test('reloading a page neither duplicates nor drops rows of adjacent pages', () => {
+  const chunks = [0, 1, 2].reduce((chunks, index) => read('bdfhjln', chunks, index), initialChunks<Row>());
   expect(shown(chunks)).toBe('bdf|hjl|n');
-  expect(covering(chunks, 4, 5)).toEqual([1]);
+  expect(chunksInRange(chunks, 4, 5)).toEqual([1]);
   expect(shown(read('bdfjn', chunks, 1))).toBe('bdf|j|n');
   const grown = read('bdfghijkln', chunks, 1);
   expect(shown(grown)).toBe('bdf|ghi|jl|n');
@@ -24,7 +24,7 @@ test('a page that is read again neither repeats nor loses the rows of its neighb
 
 test('a row that moves between the pages of a sorted list appears once', () => {
   const page = (ids: string, next?: string) => ({ items: ids.split('').map((id) => ({ id })), next });
-  const chunks = replaceFrom(replaceFrom(unread<Row>(), 0, page('zab', 'second')), 1, page('yca'));
+  const chunks = replaceFrom(replaceFrom(initialChunks<Row>(), 0, page('zab', 'second')), 1, page('yca'));
   expect(shown(chunks)).toBe('zb|yca');
   expect(chunks[1]?.cursor).toBe('second');
   expect(shown(replaceFrom(chunks, 0, page('zby', 'second')))).toBe('zby|');

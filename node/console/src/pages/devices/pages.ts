@@ -3,7 +3,7 @@
  * however far the user has scrolled.
  */
 
-export interface Answer<T> {
+export interface PageResponse<T> {
   items: T[];
   next?: string | null;
 }
@@ -17,12 +17,16 @@ export interface Chunk<T> {
 }
 
 /** The initial state. */
-export function unread<T>(): Chunk<T>[] {
+export function initialChunks<T>(): Chunk<T>[] {
   return [{ cursor: undefined, items: [], until: undefined }];
 }
 
 /** Replaces the chunk at `index` with a response. Items that no longer fit move to a new chunk. */
-export function merge<T extends { id: string }>(chunks: Chunk<T>[], index: number, answer: Answer<T>): Chunk<T>[] {
+export function merge<T extends { id: string }>(
+  chunks: Chunk<T>[],
+  index: number,
+  answer: PageResponse<T>,
+): Chunk<T>[] {
   const chunk = chunks[index];
   if (!chunk) return chunks;
   const { cursor, until } = chunk;
@@ -44,7 +48,7 @@ export function merge<T extends { id: string }>(chunks: Chunk<T>[], index: numbe
 export function replaceFrom<T extends { id: string }>(
   chunks: Chunk<T>[],
   index: number,
-  answer: Answer<T>,
+  answer: PageResponse<T>,
 ): Chunk<T>[] {
   const moved = new Set(answer.items.map(({ id }) => id));
   return [
@@ -55,7 +59,7 @@ export function replaceFrom<T extends { id: string }>(
 }
 
 /** Indexes of the chunks that hold the rows from `first` to `last`, including empty chunks between them. */
-export function covering(chunks: Chunk<unknown>[], first: number, last: number): number[] {
+export function chunksInRange(chunks: Chunk<unknown>[], first: number, last: number): number[] {
   let start = 0;
   return chunks.flatMap(({ items }, index) => {
     const isSeen = start <= last && start + items.length >= first;

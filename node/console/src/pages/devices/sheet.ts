@@ -16,7 +16,7 @@ export interface DeviceRow {
 
 export interface Sheet {
   rows: DeviceRow[];
-  /** What the import ignores or assumes. */
+  /** Notes on ignored input and on assumptions. */
   notes: string[];
 }
 

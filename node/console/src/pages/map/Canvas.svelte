@@ -5,8 +5,8 @@
   import { theme } from '$lib/theme.svelte';
   import { Button } from '$lib/ui';
   import { radius, type Cluster } from './clusters';
-  import { clamp, fromScreen, scale, simplified, toScreen, unproject, within, zoomed } from './geometry';
-  import type { Camera, Place, Point, Size } from './geometry';
+  import { clamp, fromScreen, scale, simplify, toScreen, unproject, clampCamera, zoomAt } from './geometry';
+  import type { Camera, LatLng, Point, Size } from './geometry';
   import { outlines, type Outline } from './outlines';
   import { paint, type Label } from './paint';
 
@@ -15,12 +15,12 @@
     size: Size;
     markers: Cluster[];
     sites: Label[];
-    area: Place[];
+    area: LatLng[];
     /** Dragging selects an area, as with Shift. */
     isLasso: boolean;
     pointed: Cluster | undefined;
     onopen: (marker: Cluster) => void;
-    onarea: (corners: Place[]) => void;
+    onarea: (corners: LatLng[]) => void;
     tip: Snippet<[Cluster]>;
   }
 
@@ -73,9 +73,9 @@
   const distance = (one: Point, other: Point) => Math.hypot(one.x - other.x, one.y - other.y);
   const under = (at: Point) =>
     markers.find((marker) => distance(toScreen(marker, camera, size), at) <= radius(marker) + 5);
-  const zoom = (steps: number, at = middle) => (camera = zoomed(camera, steps, at, size));
+  const zoom = (steps: number, at = middle) => (camera = zoomAt(camera, steps, at, size));
   const pan = (x: number, y: number) =>
-    (camera = within({ ...camera, x: camera.x + x / scale(camera), y: camera.y + y / scale(camera) }));
+    (camera = clampCamera({ ...camera, x: camera.x + x / scale(camera), y: camera.y + y / scale(camera) }));
 
   function down(event: PointerEvent) {
     if (event.button !== 0) return;
@@ -108,7 +108,7 @@
     const [drawn, marker] = [lasso, under({ x: event.offsetX, y: event.offsetY })];
     lasso = [];
     if (event.type === 'pointercancel') return;
-    if (drawn.length >= 3) onarea(simplified(drawn).map((at) => unproject(fromScreen(at, camera, size))));
+    if (drawn.length >= 3) onarea(simplify(drawn).map((at) => unproject(fromScreen(at, camera, size))));
     else if (travelled < 6 && marker) onopen(marker);
   }
 

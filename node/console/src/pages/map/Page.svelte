@@ -3,19 +3,19 @@
   import { api, ok, request } from '$lib/api';
   import { count, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import { both, mistake } from '$lib/query';
+  import { allOf, parseSyntaxError } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Page, Problem, QueryBar, Time } from '$lib/ui';
   import Canvas from './Canvas.svelte';
-  import { isOneSpot, markers as markersOf, merged, type Cluster, type DeviceMap } from './clusters';
+  import { isSingleLocation, markers as markersOf, mergeClusters, type Cluster, type DeviceMap } from './clusters';
   import Counts from './Counts.svelte';
   import { fetchMap } from './fetch';
   import * as geometry from './geometry';
   import Slider from './Slider.svelte';
 
   const LISTED_MAX = 50;
-  const NOBODY = { never: 0, online: 0, stale: 0, offline: 0, maintenance: 0 };
+  const ZERO_COUNTS = { never: 0, online: 0, stale: 0, offline: 0, maintenance: 0 };
   const EARTH = { south: -50, west: -150, north: 65, east: 160 };
   const EXAMPLE = `curl -X PUT localhost:8080/api/v1/devices/lamp --json '{"location": {"gps": {"lat": 52.5, "lng": 13.4}}}'`;
 
@@ -23,7 +23,7 @@
   const at = $derived(Number.isNaN(Date.parse(router.param('at'))) ? '' : router.param('at'));
   const view = $derived(router.param('view'));
   const area = $derived(geometry.readPolygon(router.param('area')));
-  const selection = $derived(area.length > 0 ? both(q, `polygon:${geometry.writePolygon(area)}`) : '');
+  const selection = $derived(area.length > 0 ? allOf(q, `polygon:${geometry.writePolygon(area)}`) : '');
 
   let size = $state.raw({ width: 0, height: 0 });
   let camera = $state.raw<geometry.Camera>({ x: 0.5, y: 0.4, zoom: 1.5 });
@@ -48,7 +48,7 @@
       const seen = geometry.readCamera(view);
       if (size.width === 0 || size.height === 0) return undefined;
       const { west, south, east, north } = seen
-        ? geometry.visible(seen, size)
+        ? geometry.visibleBounds(seen, size)
         : { west: -180, south: -90, east: 180, north: 90 };
       // Grid cells of 8 to 16 pixels.
       const query = {
@@ -69,15 +69,15 @@
     if (!found) return;
     last = found;
     if (!found.isEarth) return;
-    const all = found.clusters.length > 0 ? found.clusters.reduce(merged) : undefined;
+    const all = found.clusters.length > 0 ? found.clusters.reduce(mergeClusters) : undefined;
     // For a single location, zoom out far enough to show country outlines.
-    camera = untrack(() => geometry.fitted(all?.bounds ?? EARTH, size, all && isOneSpot(all) ? 6 : 14));
+    camera = untrack(() => geometry.fitBounds(all?.bounds ?? EARTH, size, all && isSingleLocation(all) ? 6 : 14));
   });
 
   const sites = load(
     async (signal) => {
       if (!session.may('sites')) return [];
-      const { items } = await request<{ items: { name: string; spec: { gps?: geometry.Place } }[] }>(
+      const { items } = await request<{ items: { name: string; spec: { gps?: geometry.LatLng } }[] }>(
         'GET',
         '/api/v1/sites',
         { query: { limit: 1000 }, signal },
@@ -94,7 +94,7 @@
 
   const pixels = $derived(256 * 2 ** (Math.floor(camera.zoom * 4) / 4));
   const markers = $derived(markersOf(map?.clusters ?? [], pixels));
-  const whole = $derived(markers.length > 0 ? markers.reduce(merged) : undefined);
+  const whole = $derived(markers.length > 0 ? markers.reduce(mergeClusters) : undefined);
   const trouble = ({ counts }: Cluster) => counts.offline + counts.stale;
   const listed = $derived(
     markers
@@ -113,14 +113,14 @@
 
   function open(marker: Cluster) {
     pointed = undefined;
-    const closer = geometry.fitted(marker.bounds, size);
+    const closer = geometry.fitBounds(marker.bounds, size);
     if (marker.device) router.go(link.device(marker.device));
-    else if (isOneSpot(marker) || closer.zoom <= camera.zoom + 0.1) {
-      router.go(link.devices(both(q, `polygon:${geometry.writePolygon(geometry.cornersOf(marker.bounds))}`)));
+    else if (isSingleLocation(marker) || closer.zoom <= camera.zoom + 0.1) {
+      router.go(link.devices(allOf(q, `polygon:${geometry.writePolygon(geometry.cornersOf(marker.bounds))}`)));
     } else router.set({ view: geometry.writeCamera(closer) }, { push: true });
   }
 
-  function select(corners: geometry.Place[]) {
+  function select(corners: geometry.LatLng[]) {
     isLasso = false;
     router.set({ area: geometry.writePolygon(corners) }, { push: true });
   }
@@ -128,7 +128,7 @@
 
 <Page title="Map">
   {#snippet meta()}{#if map && (whole || !map.missing)}<span class={{ other: isOther }}>
-        <Counts counts={whole?.counts ?? NOBODY} isLegend isPartial={Boolean(map.missing)} />
+        <Counts counts={whole?.counts ?? ZERO_COUNTS} isLegend isPartial={Boolean(map.missing)} />
       </span>{/if}{/snippet}
   {#snippet actions()}
     <Button
@@ -140,12 +140,15 @@
     >
       Lasso
     </Button>
-    <Button onclick={() => select(geometry.cornersOf(geometry.visible(camera, size)))}>Select view</Button>
+    <Button onclick={() => select(geometry.cornersOf(geometry.visibleBounds(camera, size)))}>Select view</Button>
     <Button onclick={() => router.set({ view: null }, { push: true })}>Show all</Button>
   {/snippet}
 
   <QueryBar value={q} error={answer.error} onsubmit={(q) => router.set({ q, view: null }, { push: true })} />
-  {#if answer.error && !mistake(answer.error.message)}<Problem error={answer.error} retry={answer.reload} />{/if}
+  {#if answer.error && !parseSyntaxError(answer.error.message)}<Problem
+      error={answer.error}
+      retry={answer.reload}
+    />{/if}
   {#if map?.missing}<p class="notice warn">
       Incomplete data: some shards or nodes did not respond, so their devices are not shown.
     </p>{/if}

@@ -1,6 +1,6 @@
 <!-- @component A time slider for the last 24 hours, over a chart of offline devices. -->
 <script lang="ts">
-  import { request, type Answer } from '$lib/api';
+  import { request, type ResponseBody } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
   import { Button } from '$lib/ui';
@@ -11,7 +11,7 @@
 
   const outages = load(
     (signal) =>
-      request<Answer<'/api/v1/history/outages'>>('GET', '/api/v1/history/outages', {
+      request<ResponseBody<'/api/v1/history/outages'>>('GET', '/api/v1/history/outages', {
         query: { from: '-24h', step: '5m', q },
         signal,
       }),

@@ -1,6 +1,6 @@
 /** Decodes the response of `GET /api/v1/map`, and builds markers from it. */
 import { STATES } from '$lib/presence';
-import { joined, project, type Bounds, type Point } from './geometry';
+import { unionBounds, project, type Bounds, type Point } from './geometry';
 
 /** A device in maintenance counts as that only, as on the overview. */
 export const CATEGORIES = { ...STATES, maintenance: { tone: 'idle', label: 'in maintenance' } } as const;
@@ -58,13 +58,13 @@ export function withMaintenance(inService: DeviceMap, inMaintenance: DeviceMap):
   };
 }
 
-export function merged(one: Cluster, other: Cluster): Cluster {
+export function mergeClusters(one: Cluster, other: Cluster): Cluster {
   const total = one.total + other.total;
   const sum = (state: Category) => one.counts[state] + other.counts[state];
   return {
     x: one.x + ((other.x - one.x) * other.total) / total,
     y: one.y + ((other.y - one.y) * other.total) / total,
-    bounds: joined(one.bounds, other.bounds),
+    bounds: unionBounds(one.bounds, other.bounds),
     counts: {
       never: sum('never'),
       online: sum('online'),
@@ -100,7 +100,7 @@ export function markers(clusters: Cluster[], pixels: number): Cluster[] {
         square(covered),
         (squares.get(square(covered)) ?? []).filter((other) => other !== covered),
       );
-      next = merged(covered, next);
+      next = mergeClusters(covered, next);
     }
     squares.set(square(next), [...(squares.get(square(next)) ?? []), next]);
   }
@@ -108,6 +108,6 @@ export function markers(clusters: Cluster[], pixels: number): Cluster[] {
 }
 
 /** Whether the devices are too close together to separate at any zoom. */
-export function isOneSpot({ bounds }: Cluster): boolean {
+export function isSingleLocation({ bounds }: Cluster): boolean {
   return bounds.north - bounds.south < 5e-5 && bounds.east - bounds.west < 5e-5;
 }

@@ -1,5 +1,5 @@
 import { asError, raw } from '$lib/api';
-import { both, mistake } from '$lib/query';
+import { allOf, parseSyntaxError } from '$lib/query';
 import { decode, withMaintenance, type DeviceMap } from './clusters';
 
 interface MapQuery {
@@ -12,14 +12,14 @@ interface MapQuery {
 /** The map API counts devices by state only, so devices in maintenance need a request of their own. */
 export async function fetchMap(query: MapQuery, signal: AbortSignal): Promise<DeviceMap> {
   const read = async (filter: string) => {
-    const response = await raw('GET', '/api/v1/map', { query: { ...query, q: both(query.q, filter) }, signal });
+    const response = await raw('GET', '/api/v1/map', { query: { ...query, q: allOf(query.q, filter) }, signal });
     return decode(await response.arrayBuffer());
   };
   try {
     return withMaintenance(...(await Promise.all([read('maintenance:false'), read('maintenance:true')])));
   } catch (error) {
     // Throws the syntax error again, with a column that refers to the query as typed.
-    if (mistake(asError(error).message)) await read('');
+    if (parseSyntaxError(asError(error).message)) await read('');
     throw error;
   }
 }

@@ -5,7 +5,7 @@ export interface Point {
   y: number;
 }
 
-export interface Place {
+export interface LatLng {
   lat: number;
   lng: number;
 }
@@ -35,13 +35,13 @@ const CORNERS_MAX = 24;
 export const clamp = (value: number, least: number, most: number) => Math.min(most, Math.max(least, value));
 export const scale = (camera: Camera) => 256 * 2 ** camera.zoom;
 
-export function project({ lat, lng }: Place): Point {
+export function project({ lat, lng }: LatLng): Point {
   const radians = (clamp(lat, -LATITUDE_MAX, LATITUDE_MAX) * Math.PI) / 180;
   return { x: lng / 360 + 0.5, y: 0.5 - Math.asinh(Math.tan(radians)) / (2 * Math.PI) };
 }
 
 /** Points beyond the top or bottom edge map to the poles. */
-export function unproject({ x, y }: Point): Place {
+export function unproject({ x, y }: Point): LatLng {
   const lat = y <= 0 ? 90 : y >= 1 ? -90 : (Math.atan(Math.sinh((0.5 - y) * 2 * Math.PI)) * 180) / Math.PI;
   return { lat, lng: clamp((x - 0.5) * 360, -180, 180) };
 }
@@ -60,24 +60,24 @@ export function fromScreen(at: Point, camera: Camera, size: Size): Point {
   };
 }
 
-export function within({ x, y, zoom }: Camera): Camera {
+export function clampCamera({ x, y, zoom }: Camera): Camera {
   return { x: clamp(x, 0, 1), y: clamp(y, 0, 1), zoom: clamp(zoom, 0, ZOOM_MAX) };
 }
 
 /** Zooms while keeping the point under `at` in place. */
-export function zoomed(camera: Camera, steps: number, at: Point, size: Size): Camera {
-  const next = within({ ...camera, zoom: camera.zoom + steps });
+export function zoomAt(camera: Camera, steps: number, at: Point, size: Size): Camera {
+  const next = clampCamera({ ...camera, zoom: camera.zoom + steps });
   const [before, after] = [fromScreen(at, camera, size), fromScreen(at, next, size)];
-  return within({ ...next, x: next.x + before.x - after.x, y: next.y + before.y - after.y });
+  return clampCamera({ ...next, x: next.x + before.x - after.x, y: next.y + before.y - after.y });
 }
 
-export function visible(camera: Camera, size: Size): Bounds {
+export function visibleBounds(camera: Camera, size: Size): Bounds {
   const { lat: north, lng: west } = unproject(fromScreen({ x: 0, y: 0 }, camera, size));
   const { lat: south, lng: east } = unproject(fromScreen({ x: size.width, y: size.height }, camera, size));
   return { south, west, north, east };
 }
 
-export function joined(one: Bounds, other: Bounds): Bounds {
+export function unionBounds(one: Bounds, other: Bounds): Bounds {
   return {
     south: Math.min(one.south, other.south),
     west: Math.min(one.west, other.west),
@@ -86,13 +86,17 @@ export function joined(one: Bounds, other: Bounds): Bounds {
   };
 }
 
-export function fitted(bounds: Bounds, size: Size, zoomMax = ZOOM_MAX): Camera {
+export function fitBounds(bounds: Bounds, size: Size, zoomMax = ZOOM_MAX): Camera {
   const [from, to] = [
     project({ lat: bounds.north, lng: bounds.west }),
     project({ lat: bounds.south, lng: bounds.east }),
   ];
   const pixels = Math.min((size.width * 0.82) / (to.x - from.x), (size.height * 0.75) / (to.y - from.y));
-  return within({ x: (from.x + to.x) / 2, y: (from.y + to.y) / 2, zoom: Math.min(zoomMax, Math.log2(pixels / 256)) });
+  return clampCamera({
+    x: (from.x + to.x) / 2,
+    y: (from.y + to.y) / 2,
+    zoom: Math.min(zoomMax, Math.log2(pixels / 256)),
+  });
 }
 
 /** Formats the camera for the URL, as `LAT,LNG,ZOOM`. */
@@ -103,22 +107,22 @@ export function writeCamera(camera: Camera): string {
 
 export function readCamera(text: string): Camera | undefined {
   const [lat = NaN, lng = NaN, zoom = NaN] = text.split(',').map(Number);
-  return Number.isFinite(lat + lng + zoom) ? within({ ...project({ lat, lng }), zoom }) : undefined;
+  return Number.isFinite(lat + lng + zoom) ? clampCamera({ ...project({ lat, lng }), zoom }) : undefined;
 }
 
 /** The value of a `polygon:` term. */
-export function writePolygon(corners: Place[]): string {
+export function writePolygon(corners: LatLng[]): string {
   return corners.flatMap(({ lat, lng }) => [lng, lat].map((degrees) => Number(degrees.toFixed(6)))).join(',');
 }
 
-export function readPolygon(text: string): Place[] {
+export function readPolygon(text: string): LatLng[] {
   const numbers = text.split(',').map(Number);
   if (numbers.length < 6 || numbers.length % 2 !== 0 || !numbers.every(Number.isFinite)) return [];
   return numbers.flatMap((lng, at) => (at % 2 === 0 ? [{ lng, lat: numbers[at + 1] ?? 0 }] : []));
 }
 
 /** Converts bounds to a polygon, with a margin so that rounding excludes no device. */
-export function cornersOf(bounds: Bounds): Place[] {
+export function cornersOf(bounds: Bounds): LatLng[] {
   const [south, north] = [Math.max(-90, bounds.south - 1e-6), Math.min(90, bounds.north + 1e-6)];
   const [west, east] = [Math.max(-180, bounds.west - 1e-6), Math.min(180, bounds.east + 1e-6)];
   return [
@@ -130,7 +134,7 @@ export function cornersOf(bounds: Bounds): Place[] {
 }
 
 /** Visvalingam's simplification of a closed line: repeatedly removes the corner with the smallest area. */
-export function simplified(line: Point[]): Point[] {
+export function simplify(line: Point[]): Point[] {
   const kept = [...line];
   while (kept.length > CORNERS_MAX) {
     const areas = kept.map((b, at) => {

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { decode, markers } from './clusters';
-import { fromScreen, project, readCamera, readPolygon, simplified, unproject, writePolygon, zoomed } from './geometry';
+import { fromScreen, project, readCamera, readPolygon, simplify, unproject, writePolygon, zoomAt } from './geometry';
 
 function answer(...clusters: [lat: number, lng: number, online: number, offline: number, id: string][]): ArrayBuffer {
   const words = (...numbers: number[]) => [...new Uint8Array(new Int32Array(numbers).buffer)];
@@ -12,7 +12,7 @@ function answer(...clusters: [lat: number, lng: number, online: number, offline:
   return new Uint8Array([1, 6, 2, 0, ...words(7), ...rows]).buffer;
 }
 
-test('clusters that would cover each other are one marker, and lose nobody', () => {
+test('overlapping clusters merge into one marker that counts all their devices', () => {
   const map = decode(answer([52, 13, 1, 0, 'door'], [52, 14, 5, 2, ''], [-34, -70, 0, 1, 'crane']));
   expect([map.missing, map.unplaced]).toEqual([2, 7]);
   const seen = (pixels: number) =>
@@ -30,7 +30,7 @@ test('zooming keeps the place under the pointer', () => {
     { x: 100, y: 500 },
   ];
   const camera = { ...project({ lat: 52, lng: 13 }), zoom: 5 };
-  const [before, after] = [camera, zoomed(camera, 2, pointer, size)].map((one) =>
+  const [before, after] = [camera, zoomAt(camera, 2, pointer, size)].map((one) =>
     unproject(fromScreen(pointer, one, size)),
   );
   expect(after?.lat).toBeCloseTo(before?.lat ?? NaN);
@@ -40,7 +40,7 @@ test('zooming keeps the place under the pointer', () => {
 test('a lasso keeps its corners and fits into a query', () => {
   const side = Array.from({ length: 100 }, (_, at) => at / 300);
   const line = [...side.map((x) => ({ x, y: 0 })), ...side.map((y) => ({ x: 1 / 3, y })), { x: 1 / 3, y: 1 / 3 }];
-  const kept = simplified(line);
+  const kept = simplify(line);
   expect(kept).toEqual(
     expect.arrayContaining([
       { x: 0, y: 0 },
@@ -53,6 +53,6 @@ test('a lasso keeps its corners and fits into a query', () => {
   expect(readPolygon(text)).toHaveLength(kept.length);
 });
 
-test('rubbish in the address is no view and no area', () => {
+test('invalid URL parameters yield no camera and no polygon', () => {
   expect([readCamera(''), readCamera('1,x,3'), readPolygon('1,2,3,4,5,x')]).toEqual([undefined, undefined, []]);
 });

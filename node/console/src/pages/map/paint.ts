@@ -8,7 +8,7 @@ import {
   scale,
   toScreen,
   type Camera,
-  type Place,
+  type LatLng,
   type Point,
   type Size,
 } from './geometry';
@@ -25,7 +25,7 @@ export interface Scene {
   markers: Cluster[];
   sites: Label[];
   /** The selected area. */
-  area: Place[];
+  area: LatLng[];
   /** The lasso in progress, in screen coordinates. */
   lasso: Point[];
   pointed?: Cluster;

@@ -7,21 +7,21 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { NODE_TONES, nodeCount } from '$lib/nodes';
-  import Missing from '$lib/parts/Missing.svelte';
-  import Places from '$lib/parts/Places.svelte';
-  import Reasons from '$lib/parts/Reasons.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
+  import LocationTable from '$lib/parts/LocationTable.svelte';
+  import DownReasons from '$lib/parts/DownReasons.svelte';
   import RolloutTable from '$lib/parts/RolloutTable.svelte';
-  import StateFigures from '$lib/parts/StateFigures.svelte';
-  import Trend from '$lib/parts/Trend.svelte';
+  import DeviceStats from '$lib/parts/DeviceStats.svelte';
+  import OfflineTrend from '$lib/parts/OfflineTrend.svelte';
   import { term } from '$lib/query';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Empty, Loaded, Page, Status } from '$lib/ui';
-  import { concerns, isWaiting } from './attention';
-  import ConcernRow from './ConcernRow.svelte';
+  import { findIssues, isWaiting } from './attention';
+  import IssueRow from './IssueRow.svelte';
   import Throughput from './Throughput.svelte';
 
-  const CONCERNS_SHOWN = 6;
+  const ISSUES_SHOWN = 6;
   const PLACES_SHOWN = 5;
   /** The most rollouts whose executions are read to find absent devices. */
   const ROLLOUTS_CHECKED = 5;
@@ -88,7 +88,7 @@
   const unknown = $derived(Object.entries(sources).filter(([, source]) => source.error));
   const isLoading = $derived(Object.values(sources).some((source) => source.loading));
   const all = $derived(
-    concerns({
+    findIssues({
       now: untrack(() => clock.now),
       alerts: alerts.value,
       deliveries: deliveries.value,
@@ -105,19 +105,19 @@
 </script>
 
 <Page title="Overview">
-  {#snippet actions()}{#if session.reach('streams') === '*'}<Throughput />{/if}{/snippet}
+  {#snippet actions()}{#if session.scope('streams') === '*'}<Throughput />{/if}{/snippet}
   {#if all.length > 0}
     <Card flush title="Needs attention">
       {#snippet actions()}
-        {#if all.length > CONCERNS_SHOWN}
+        {#if all.length > ISSUES_SHOWN}
           <Button small variant="quiet" onclick={() => (isWhole = !isWhole)}>
             {isWhole ? 'Show fewer' : `Show all ${all.length}`}
           </Button>
         {/if}
       {/snippet}
       <ul>
-        {#each isWhole ? all : all.slice(0, CONCERNS_SHOWN) as concern, at (concern.key)}
-          <ConcernRow {concern} isFirst={at === 0} />
+        {#each isWhole ? all : all.slice(0, ISSUES_SHOWN) as issue, at (issue.key)}
+          <IssueRow {issue} isFirst={at === 0} />
         {/each}
       </ul>
     </Card>
@@ -131,9 +131,9 @@
   {/each}
 
   {#if fleet.value}
-    <Missing shards={fleet.value.missing_shards} />
+    <PartialDataWarning shards={fleet.value.missing_shards} />
     {#if total(fleet.value.devices) > 0}
-      <StateFigures counts={fleet.value.devices} missing={fleet.value.missing_shards} />
+      <DeviceStats counts={fleet.value.devices} missing={fleet.value.missing_shards} />
     {:else if fleet.value.missing_shards.length === 0}
       <Card>
         <Empty title="No devices yet">
@@ -154,7 +154,7 @@
         {#if sites.length > 0}
           <Card flush title="Sites">
             {#snippet actions()}<a href="/sites">All {count(site_count)}</a>{/snippet}
-            <Places
+            <LocationTable
               heading="Worst first"
               missing={fleet.value.missing_shards}
               places={sites.slice(0, PLACES_SHOWN)}
@@ -165,7 +165,7 @@
         {#if regions.length > 0}
           <Card flush title="Regions">
             {#snippet actions()}<a href="/sites?by=region">All {count(regions.length)}</a>{/snippet}
-            <Places
+            <LocationTable
               heading="Worst first"
               missing={fleet.value.missing_shards}
               places={regions.slice(0, PLACES_SHOWN)}
@@ -177,11 +177,11 @@
     {/if}
 
     <div class="stack">
-      {#if fleet.value?.missing_shards.length === 0 && total(fleet.value.devices) > 0}<Trend
+      {#if fleet.value?.missing_shards.length === 0 && total(fleet.value.devices) > 0}<OfflineTrend
           offline={fleet.value.devices.offline}
         />{/if}
       {#if fleet.value?.reasons.length}
-        <Card flush title="Reasons for down devices"><Reasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
+        <Card flush title="Reasons for down devices"><DownReasons reasons={fleet.value.reasons.slice(0, 4)} /></Card>
       {/if}
       {#if session.may('cluster')}
         <Card flush title="Cluster">

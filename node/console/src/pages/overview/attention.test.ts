@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
 import type { Schemas } from '$lib/api';
-import { concerns, isWaiting, type Alert, type Known } from './attention';
+import { findIssues, isWaiting, type Alert, type OverviewData } from './attention';
 
 const AT = '2027-01-31T03:00:00Z';
 const now = Date.parse(AT);
 
-const titles = (known: Omit<Known, 'now'>) => concerns({ now, ...known }).map(({ title }) => title);
+const titles = (known: Omit<OverviewData, 'now'>) => findIssues({ now, ...known }).map(({ title }) => title);
 const counts = (online: number, offline: number) => ({ online, offline, stale: 0, never: 0, maintenance: 0 });
 
 function fleet(online: number, offline: number, sites: Schemas['PlaceCounts'][] = []): Schemas['FleetSummary'] {
@@ -18,14 +18,14 @@ function alerts(...all: Partial<Alert>[]): Schemas['Alerts'] {
   return { items: all.map((one, id) => ({ id, examples: [], timeline: [], ...usual, ...one })), problems: [] };
 }
 
-test('an outage is hidden neither by an alert of something else nor by a small one that is known', () => {
+test('an outage is not hidden by an unrelated alert or by a smaller known outage', () => {
   const oven = alerts({ summary: 'hot', query: 'metrics.temperature:>80', count: 100, state: 'silenced' });
   expect(titles({ fleet: fleet(40, 60), alerts: oven })).toEqual(['60 of 100 devices down', 'Hot']);
   const shed = [{ name: 'shed', devices: counts(0, 2) }];
   expect(titles({ fleet: fleet(40, 60, shed) })).toContain('60 of 100 devices down');
 });
 
-test('what an alert tells is not told again', () => {
+test('a problem that has an alert is not listed twice', () => {
   const site = { summary: 'hq', by: 'site', group: 'hq', cause: 'theirs', query: 'site:hq', count: 60 };
   const nodes = [{ id: 2, state: 'down', why: [] } as unknown as Schemas['Node']];
   const known = { fleet: fleet(40, 60, [{ name: 'hq', devices: counts(0, 60) }]), nodes };
@@ -33,7 +33,7 @@ test('what an alert tells is not told again', () => {
   expect(titles({ ...known, alerts: alerts(site, { summary: 'nodes', cause: 'ours' }) })).toEqual(['Hq', 'Nodes']);
 });
 
-test('all is not well while rules are blind or nobody would be told', () => {
+test('unevaluated rules and undeliverable notifications need attention', () => {
   const well = { fleet: fleet(100, 1), alerts: { ...alerts({ state: 'pending' }), evaluated_at: AT } };
   expect(titles(well)).toEqual([]);
   const problems = [{ rule: 'hot', detail: '2 shards did not answer' }];

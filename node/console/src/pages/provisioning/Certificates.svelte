@@ -3,7 +3,7 @@
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
-  import { capital, plural, words } from '$lib/format';
+  import { capitalize, plural, humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
   import Pager from '$lib/parts/Pager.svelte';
@@ -56,7 +56,7 @@
     const out = done.disconnected.length > 0 ? ` and disconnected ${plural(done.disconnected.length, 'client')}` : '';
     const left =
       done.remaining.length > 0 ? `. Still connected until their node responds: ${done.remaining.join(', ')}` : '';
-    toast(`${capital(verb)}d the certificate of ${called(certificate)}${out}${left}`);
+    toast(`${capitalize(verb)}d the certificate of ${called(certificate)}${out}${left}`);
     certificates.reload();
   }
 
@@ -94,7 +94,7 @@
                   {#if hasEnded(certificate)}<Status tone="bad" label="expired" />
                   {:else}<Status
                       tone={TONES[status] ?? 'idle'}
-                      label={status === 'pending_activation' ? 'pending' : words(status)}
+                      label={status === 'pending_activation' ? 'pending' : humanize(status)}
                     />{/if}
                 </td>
                 <td class="mono muted wide-only" title={id}>{id.slice(0, 12)}</td>

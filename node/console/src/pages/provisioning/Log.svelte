@@ -1,9 +1,9 @@
 <script lang="ts">
   import { api, ok } from '$lib/api';
-  import { words } from '$lib/format';
+  import { humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { Card, Empty, Loaded, Status, Time } from '$lib/ui';
@@ -23,7 +23,7 @@
     ['accepted', 'repeated'].includes(outcome) ? 'ok' : outcome === 'waiting' ? 'warn' : 'bad';
 </script>
 
-<Missing shards={log.value?.missing_shards} />
+<PartialDataWarning shards={log.value?.missing_shards} />
 <Card flush title="Provisioning requests">
   {#snippet actions()}<Filter name="device" label="Device" />{/snippet}
   <Loaded of={log}>
@@ -51,7 +51,10 @@
                   {:else}<span class="truncate">{entry.device ?? '–'}</span>{/if}
                 </td>
                 <td>
-                  <Status tone={tone(entry.outcome)} label={words(entry.outcome.replace(/([a-z])([A-Z])/g, '$1 $2'))} />
+                  <Status
+                    tone={tone(entry.outcome)}
+                    label={humanize(entry.outcome.replace(/([a-z])([A-Z])/g, '$1 $2'))}
+                  />
                   {#if entry.count > 1}<span class="chip">{entry.count} times</span>{/if}
                   {#if entry.why}<p class="muted">{entry.why}</p>{/if}
                 </td>

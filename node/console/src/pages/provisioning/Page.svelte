@@ -6,7 +6,7 @@
 
   let { tab }: { tab?: string } = $props();
 
-  const PARTS = [
+  const TABS = [
     { name: 'log', label: 'Log', area: 'certificates' },
     { name: 'waiting', label: 'Pending devices', area: 'certificates' },
     { name: 'certificates', label: 'Certificates', area: 'certificates' },
@@ -15,7 +15,7 @@
   ];
 </script>
 
-<TabbedPage title="Provisioning" base="/provisioning" parts={PARTS} asked={tab}>
+<TabbedPage title="Provisioning" base="/provisioning" parts={TABS} asked={tab}>
   {#snippet children(part)}
     {#if part === 'log'}<Log />
     {:else if part === 'waiting' || part === 'certificates'}<Certificates waiting={part === 'waiting'} />

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { request } from '$lib/api';
-  import { capital } from '$lib/format';
+  import { capitalize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Description from '$lib/parts/Description.svelte';
   import { router } from '$lib/router.svelte';
@@ -30,7 +30,7 @@
         Programs authenticate with an API token in the header <code>Authorization: Bearer TOKEN</code>.
       </p>
       {#each sections(document, router.param('search')) as { tag, description, routes } (tag)}
-        <Card flush title={capital(tag)}>
+        <Card flush title={capitalize(tag)}>
           {#if description}<p class="muted"><Description text={description} /></p>{/if}
           {#each routes as route (`${route.method} ${route.path}`)}
             <Operation {route} schemas={document.components.schemas} />

@@ -4,7 +4,7 @@
   import { differences } from '$lib/diff';
   import AlertPreview from '$lib/forms/AlertPreview.svelte';
   import YamlView from '$lib/forms/YamlView.svelte';
-  import { homeOf, isKind, kindOf, pageOf } from '$lib/kinds';
+  import { listUrl, isKind, kindOf, detailUrl } from '$lib/kinds';
   import { load } from '$lib/load.svelte';
   import DeleteResource from '$lib/parts/DeleteResource.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
@@ -13,7 +13,7 @@
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
   import RuleState from './RuleState.svelte';
   import SinkState from './SinkState.svelte';
-  import Trial from './Trial.svelte';
+  import ResourceTest from './ResourceTest.svelte';
 
   let { kinds, name }: { kinds: string; name: string } = $props();
 
@@ -43,15 +43,17 @@
   }
 </script>
 
-<Page title={name} crumbs={isKind(kinds) ? [[kindOf(kinds).label, homeOf(kinds)]] : []}>
+<Page title={name} crumbs={isKind(kinds) ? [[kindOf(kinds).label, listUrl(kinds)]] : []}>
   {#snippet actions()}
     {#if found.value}
-      {#if !pageOf(kinds, name).startsWith('/catalog')}<Button href={pageOf(kinds, name)}>Open details</Button>{/if}
+      {#if !detailUrl(kinds, name).startsWith('/catalog')}<Button href={detailUrl(kinds, name)}>
+          Open details
+        </Button>{/if}
       {#if found.value.resource.revision}<DeleteResource
           {kinds}
           {name}
           spec={found.value.resource.spec}
-          ondone={() => router.go(homeOf(kinds))}
+          ondone={() => router.go(listUrl(kinds))}
         />{/if}
       {#if mayWrite}<Button variant="primary" icon="edit" onclick={() => edit()}>Edit</Button>{/if}
     {/if}
@@ -68,12 +70,12 @@
         <div class="stack">
           {#if kinds === 'alert-rules'}
             {#if session.may('alerts')}<RuleState {name} />{/if}
-            {#if session.reach(kinds, 'write') === '*'}<Card title="Current matches">
+            {#if session.scope(kinds, 'write') === '*'}<Card title="Current matches">
                 <AlertPreview spec={resource.spec} />
               </Card>{/if}
           {/if}
           {#if kinds === 'sinks'}<SinkState {name} />{/if}
-          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<Trial
+          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<ResourceTest
               {kinds}
               {name}
             />{/if}

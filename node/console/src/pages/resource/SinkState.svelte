@@ -4,7 +4,7 @@
   import { api, ok } from '$lib/api';
   import { bytes, duration, partialCount, UNKNOWN, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import { session } from '$lib/session.svelte';
   import { SINK_TONES } from '$lib/sinks';
   import { toast } from '$lib/toast.svelte';
@@ -65,7 +65,7 @@
             </dd>
           {/if}
         </dl>
-        <Missing nodes={status.missing_nodes} />
+        <PartialDataWarning nodes={status.missing_nodes} />
       {:else}<p class="muted">Status unavailable.</p>{/if}
     {/snippet}
   </Loaded>
@@ -83,7 +83,7 @@
     {/snippet}
     <div class="stack tight">
       <Problem error={retry.error ?? letters.error} />
-      <Missing nodes={letters.value?.missing_nodes} />
+      <PartialDataWarning nodes={letters.value?.missing_nodes} />
       {#each letters.value?.items ?? [] as letter, at (at)}
         <details>
           <summary>{letter.reason} <span class="muted"><Time at={letter.at} /></span></summary>

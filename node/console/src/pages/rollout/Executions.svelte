@@ -1,7 +1,7 @@
 <!-- @component A rollout's status on each device. If there are failures, the list is initially filtered to them. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
-  import { count, words } from '$lib/format';
+  import { count, humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { FAILURES, executionTone, sum } from '$lib/rollouts';
@@ -33,7 +33,7 @@
       <option value="all">all</option>
       <option value="failures">failures ({count(failures)})</option>
       {#each statuses as status (status)}<option value={status}>
-          {words(status)} ({count(counts[status] ?? 0)})
+          {humanize(status)} ({count(counts[status] ?? 0)})
         </option>{/each}
     </select>
   {/snippet}
@@ -50,7 +50,7 @@
                 <th scope="row">
                   <a class="truncate" title={one.device} href={link.device(one.device)}>{one.device}</a>
                 </th>
-                <td><Status tone={executionTone(one.status)} label={words(one.status)} /></td>
+                <td><Status tone={executionTone(one.status)} label={humanize(one.status)} /></td>
                 <td class="reason"><bdi>{one.reason ?? one.code}</bdi></td>
                 <td class="muted wide-only"><Time at={one.updated_at} /></td>
               </tr>

@@ -1,18 +1,18 @@
 <script lang="ts">
   import { api, ok, optional } from '$lib/api';
   import { author, catalog } from '$lib/catalog';
-  import { capital, count, words } from '$lib/format';
+  import { capitalize, count, humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Activate from '$lib/parts/Activate.svelte';
-  import Figures from '$lib/parts/Figures.svelte';
-  import { parts, state as shown, type RolloutSpec } from '$lib/rollouts';
+  import Stats from '$lib/parts/Stats.svelte';
+  import { barSegments, rolloutState, type RolloutSpec } from '$lib/rollouts';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Status, Time } from '$lib/ui';
   import { activeVersion, type ConfigurationSpec } from '$lib/versions';
   import Executions from './Executions.svelte';
   import Stages from './Stages.svelte';
-  import Steering from './Steering.svelte';
+  import RolloutActions from './RolloutActions.svelte';
 
   let { name }: { name: string } = $props();
 
@@ -41,10 +41,10 @@
 
 <Page title={name} crumbs={[['Rollouts', '/rollouts']]}>
   {#snippet meta()}<span role="status">
-      {#if rollout.value}<Status {...shown(rollout.value.status)} />{/if}
+      {#if rollout.value}<Status {...rolloutState(rollout.value.status)} />{/if}
     </span>{/snippet}
   {#snippet actions()}
-    {#if rollout.value && session.may('rollouts', 'write')}<Steering
+    {#if rollout.value && session.may('rollouts', 'write')}<RolloutActions
         status={rollout.value.status}
         spec={rollout.value.spec}
         onchange={rollout.reload}
@@ -57,7 +57,7 @@
       {#if status.state === 'paused'}
         <p class="notice warn">
           <strong>Paused <Time at={status.history.at(-1)?.at} /> by {author(status.history.at(-1)?.by ?? '')}.</strong>
-          <bdi>{capital(status.reason ?? '')}</bdi>
+          <bdi>{capitalize(status.reason ?? '')}</bdi>
         </p>
       {:else if status.waits_for}
         <p class="notice info">Waiting for {status.waits_for}.</p>
@@ -74,9 +74,9 @@
 
       <Card><Stages stages={spec.stages ?? [{ size: '100%' }]} {status} /></Card>
       {#if counts}
-        <Figures
-          figures={parts(counts).map(({ value, tone, label }) => ({
-            label: capital(label),
+        <Stats
+          stats={barSegments(counts).map(({ value, tone, label }) => ({
+            label: capitalize(label),
             value: count(value),
             tone: value > 0 ? tone : 'idle',
           }))}
@@ -96,7 +96,7 @@
               <dl class="facts">
                 {#if spec.description}<dt>Description</dt>
                   <dd><bdi>{spec.description}</bdi></dd>{/if}
-                <dt>{capital(words(status.action))}</dt>
+                <dt>{capitalize(humanize(status.action))}</dt>
                 <dd>
                   {#if given}<a href="{link.configuration(given.name)}?to={given.version}">
                       {given.name}
@@ -134,7 +134,7 @@
               {#each status.history.toReversed() as step, at (at)}
                 <dt><Time at={step.at} /></dt>
                 <dd>
-                  {capital(words(step.state))}{step.stage > 0 ? `, stage ${step.stage}` : ''}
+                  {capitalize(humanize(step.state))}{step.stage > 0 ? `, stage ${step.stage}` : ''}
                   <span class="muted">by {author(step.by)}{step.reason ? ':' : ''} <bdi>{step.reason}</bdi></span>
                 </dd>
               {/each}

@@ -1,7 +1,7 @@
 <!-- @component The progress of each stage, and the gate before it. -->
 <script lang="ts">
   import { count } from '$lib/format';
-  import { FAILURES, gateWords, stageSizes, sum, type RolloutStatus, type Stage } from '$lib/rollouts';
+  import { FAILURES, describeGate, stageSizes, sum, type RolloutStatus, type Stage } from '$lib/rollouts';
   import { Status, type Tone } from '$lib/ui';
 
   let { stages, status }: { stages: Stage[]; status: RolloutStatus } = $props();
@@ -47,7 +47,7 @@
       {/if}
       {#if at > 0 || stage.gate}
         <Status {...gate(at + 1)} />
-        <p class="muted">{gateWords(stage.gate).join(', ')}</p>
+        <p class="muted">{describeGate(stage.gate).join(', ')}</p>
       {/if}
     </li>
   {/each}

@@ -7,11 +7,11 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   import { clock } from '$lib/clock.svelte';
   import DocumentEditor from '$lib/forms/DocumentEditor.svelte';
   import { load } from '$lib/load.svelte';
-  import Reach from '$lib/parts/Reach.svelte';
+  import AffectedDevices from '$lib/parts/AffectedDevices.svelte';
   import { rolloutName } from '$lib/rollouts';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { confirmation, dryRun } from '$lib/trial';
+  import { confirmation, dryRun } from '$lib/dry-run';
   import { Dialog, Field, QueryBar } from '$lib/ui';
   import { versions, type ConfigurationSpec } from '$lib/versions';
   import StageForm, { toStages, type StageRow } from './StageForm.svelte';
@@ -143,5 +143,5 @@ The form for a typical rollout. For schedules, rates and other gates, users save
     <input type="checkbox" bind:checked={draft} /> Save as a draft, to add a schedule, a rate limit or other gates before
     starting
   </label>
-  <Reach {trial} />
+  <AffectedDevices {trial} />
 </Dialog>

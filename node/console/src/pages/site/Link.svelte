@@ -2,19 +2,19 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
-  import { capital, count, duration } from '$lib/format';
+  import { capitalize, count, duration } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
-  import { linkStatus, toSend } from '$lib/site-links';
+  import { linkStatus, formatBacklog } from '$lib/site-links';
   import { Button, Card, Loaded, Problem, Status, Time } from '$lib/ui';
 
   let { name }: { name: string } = $props();
 
   const SHOWN = 10;
   /** A smaller clock offset can be network latency. */
-  const CLOCK_MS = 30_000;
+  const SKEW_THRESHOLD_MS = 30_000;
 
   const path = $derived({ name });
   const links = load((signal) => ok(api.GET('/api/v1/site-links', { signal })), { every: 5 });
@@ -63,12 +63,12 @@
         </dd>
         <dt>To send</dt>
         <dd>
-          {toSend(own)}
+          {formatBacklog(own)}
           {#if own.oldest_unsent_at}<span class="muted">oldest change <Time at={own.oldest_unsent_at} /></span>{/if}
         </dd>
         <dt>To receive</dt>
         <dd>{count(own.to_receive)} <span class="muted">at the last exchange</span></dd>
-        {#if Math.abs(own.clock_offset_ms) > CLOCK_MS}
+        {#if Math.abs(own.clock_offset_ms) > SKEW_THRESHOLD_MS}
           <dt>Remote clock</dt>
           <dd>{duration(Math.abs(own.clock_offset_ms))} {own.clock_offset_ms > 0 ? 'ahead' : 'behind'}</dd>
         {/if}
@@ -90,7 +90,7 @@
                   <span class="muted"><Time at={one.at} /></span>
                 </summary>
                 <p>
-                  {capital(one.explanation)}.
+                  {capitalize(one.explanation)}.
                   {#if one.device}<a href={link.device(one.device)}>Show the device</a>{/if}
                 </p>
                 <dl class="facts">{@render write('Kept', one.kept)}{@render write('Discarded', one.lost)}</dl>

@@ -2,16 +2,16 @@
   import { api, ok, optional, type Schemas } from '$lib/api';
   import { catalog } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
-  import { DOWN, down, expected, health, outage, total, type Counts } from '$lib/fleet';
-  import { capital, count, plural, UNKNOWN } from '$lib/format';
+  import { DOWN_QUERY, downCount, expectedCount, health, outage, total, type Counts } from '$lib/fleet';
+  import { capitalize, count, plural, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
-  import Reasons from '$lib/parts/Reasons.svelte';
-  import StateFigures from '$lib/parts/StateFigures.svelte';
-  import Trend from '$lib/parts/Trend.svelte';
-  import { BLAME, reasonText } from '$lib/presence';
-  import { both, term } from '$lib/query';
+  import DownReasons from '$lib/parts/DownReasons.svelte';
+  import DeviceStats from '$lib/parts/DeviceStats.svelte';
+  import OfflineTrend from '$lib/parts/OfflineTrend.svelte';
+  import { FAULT_DOMAINS, reasonText } from '$lib/presence';
+  import { allOf, term } from '$lib/query';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Bar, Button, Card, Empty, Loaded, Page, Presence, Status, Time } from '$lib/ui';
@@ -27,12 +27,12 @@
   const now = load(
     async (signal) => {
       const by = (by: string, which: string) =>
-        ok(api.GET('/api/v1/devices/counts', { params: { query: { by, q: both(here, which) } }, signal }));
+        ok(api.GET('/api/v1/devices/counts', { params: { query: { by, q: allOf(here, which) } }, signal }));
       const [states, resting, reasons, gone, cause] = await Promise.all([
         by('state', 'maintenance:false'),
         by('state', 'maintenance:true'),
-        by('reason', DOWN),
-        ok(api.GET('/api/v1/devices', { params: { query: { q: both(here, DOWN), limit: SHOWN } }, signal })),
+        by('reason', DOWN_QUERY),
+        ok(api.GET('/api/v1/devices', { params: { query: { q: allOf(here, DOWN_QUERY), limit: SHOWN } }, signal })),
         outage(here, signal),
       ]);
       const of = (state: string) => states.items.find((item) => item.value === state)?.count ?? 0;
@@ -94,20 +94,21 @@
 
   <Loaded of={now}>
     {#snippet children({ counts, reasons, gone, cause, missing })}
-      <Missing shards={missing} />
+      <PartialDataWarning shards={missing} />
       {#if cause && health(counts).tone !== 'ok'}
         <p class="notice {health(counts).tone}">
           <strong>
-            {count(down(counts))} of {plural(expected(counts), 'device')} went down <Time at={cause.since} />: {reasonText(
+            {count(downCount(counts))} of {plural(expectedCount(counts), 'device')} went down <Time at={cause.since} />: {reasonText(
               cause.reason,
             )}.
           </strong>
-          {#if cause.blame}{BLAME[cause.blame].short}. {BLAME[cause.blame].advice}{/if}
-          {#if cause.blame === 'cluster' && session.may('cluster')}<a href="/cluster">Open the cluster</a>{/if}
+          {#if cause.faultDomain}{FAULT_DOMAINS[cause.faultDomain].short}. {FAULT_DOMAINS[cause.faultDomain]
+              .advice}{/if}
+          {#if cause.faultDomain === 'cluster' && session.may('cluster')}<a href="/cluster">Open the cluster</a>{/if}
         </p>
       {/if}
       {#if total(counts) > 0}
-        <StateFigures {counts} query={here} {missing} />
+        <DeviceStats {counts} query={here} {missing} />
       {:else if !missing?.length}
         <Card>
           <Empty
@@ -122,9 +123,11 @@
       <div class="grid">
         {#if gone.length > 0}
           <div class="stack">
-            <Card flush title="Reasons for down devices"><Reasons {reasons} query={here} /></Card>
+            <Card flush title="Reasons for down devices"><DownReasons {reasons} query={here} /></Card>
             <Card flush title="Down devices">
-              {#snippet actions()}<a href={link.devices(both(here, DOWN))}>All {count(down(counts))}</a>{/snippet}
+              {#snippet actions()}<a href={link.devices(allOf(here, DOWN_QUERY))}>
+                  All {count(downCount(counts))}
+                </a>{/snippet}
               <table class="table">
                 <thead><tr><th>Device</th><th>State</th><th>Since</th><th class="wide-only">Reason</th></tr></thead>
                 <tbody>
@@ -133,7 +136,7 @@
                       <th scope="row"><a class="truncate" href={link.device(device.id)}>{device.id}</a></th>
                       <td><Presence state={device.state} /></td>
                       <td class="muted"><Time at={device.since} /></td>
-                      <td class="wide-only">{capital(reasonText(device.reason))}</td>
+                      <td class="wide-only">{capitalize(reasonText(device.reason))}</td>
                     </tr>
                   {/each}
                 </tbody>
@@ -143,7 +146,7 @@
         {/if}
 
         <div class="stack">
-          {#if total(counts) > 0 && !missing.length}<Trend query={here} offline={counts.offline} />{/if}
+          {#if total(counts) > 0 && !missing.length}<OfflineTrend query={here} offline={counts.offline} />{/if}
           {#if site.value}
             <Card title="About">
               {#snippet actions()}
@@ -177,7 +180,9 @@
                     {#each site.value.zones as { zone, devices, online } (zone)}
                       <tr>
                         <th scope="row">
-                          <a class="truncate" href={link.devices(both(here, term('zone', zone)))} dir="auto">{zone} </a>
+                          <a class="truncate" href={link.devices(allOf(here, term('zone', zone)))} dir="auto">
+                            {zone}
+                          </a>
                         </th>
                         <td>
                           {#if devices != null && online != null}<Bar

@@ -4,7 +4,7 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { link } from '$lib/router.svelte';
-  import { linkStatus, toSend } from '$lib/site-links';
+  import { linkStatus, formatBacklog } from '$lib/site-links';
   import { Card, Problem, Status, Time } from '$lib/ui';
 
   const links = load((signal) => ok(api.GET('/api/v1/site-links', { signal })), { every: 10 });
@@ -31,7 +31,7 @@
             <th scope="row"><a class="truncate" href={link.site(one.site)}>{one.site}</a></th>
             <td><Status {...linkStatus(one)} /></td>
             <td><Time at={one.last_exchange_at} /></td>
-            <td class="num">{toSend(one)}</td>
+            <td class="num">{formatBacklog(one)}</td>
             <td class="num wide-only">{count(one.to_receive)}</td>
             <td class="wide-only muted" title={one.last_error?.message}><Time at={one.last_error?.at} /></td>
           </tr>

@@ -1,11 +1,11 @@
 <script lang="ts">
   import { catalog } from '$lib/catalog';
-  import { loadFleet, type Place } from '$lib/fleet';
+  import { loadFleet, type PlaceCounts } from '$lib/fleet';
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
-  import Places from '$lib/parts/Places.svelte';
+  import LocationTable from '$lib/parts/LocationTable.svelte';
   import { term } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -13,7 +13,7 @@
   import Links from './Links.svelte';
 
   const SHOWN_MAX = 300;
-  const NOBODY = { online: 0, stale: 0, offline: 0, never: 0, maintenance: 0 };
+  const ZERO_COUNTS = { online: 0, stale: 0, offline: 0, never: 0, maintenance: 0 };
 
   const fleet = loadFleet();
   const defined = load(async (signal) => (session.may('sites') ? catalog.all('sites', signal) : []), {
@@ -24,7 +24,7 @@
   const isRegions = $derived(router.param('by') === 'region');
   const isCut = $derived(!isRegions && fleet.value !== undefined && fleet.value.site_count > fleet.value.sites.length);
 
-  const places = $derived.by((): Place[] => {
+  const places = $derived.by((): PlaceCounts[] => {
     if (!fleet.value) return [];
     if (isRegions) return fleet.value.regions;
     // Sites that are defined but have no counted devices come last.
@@ -32,7 +32,7 @@
     const named = new Set(fleet.value.sites.map((site) => site.name));
     return [
       ...fleet.value.sites,
-      ...empty.filter(({ name }) => !named.has(name)).map(({ name }) => ({ name, devices: NOBODY })),
+      ...empty.filter(({ name }) => !named.has(name)).map(({ name }) => ({ name, devices: ZERO_COUNTS })),
     ];
   });
   const sought = $derived(router.param('name'));
@@ -47,7 +47,7 @@
       placeholder="Filter by name"
       bind:value={() => sought, (name) => router.set({ name })}
     />
-    {#if session.reach('sites', 'write') === '*'}<Button icon="plus" onclick={() => (isNew = true)}>
+    {#if session.scope('sites', 'write') === '*'}<Button icon="plus" onclick={() => (isNew = true)}>
         New site
       </Button>{/if}
   {/snippet}
@@ -57,7 +57,7 @@
       { label: 'Regions', href: '/sites?by=region', current: isRegions },
     ]}
   />
-  <Missing shards={fleet.value?.missing_shards} />
+  <PartialDataWarning shards={fleet.value?.missing_shards} />
   {#if !isRegions && session.may('sites')}<Links />{/if}
   <Card flush>
     <Loaded of={fleet}>
@@ -79,7 +79,7 @@
           <a href={link.devices(term(isRegions ? 'region' : 'site', sought))}>Search for devices with this value</a>
         </Empty>
       {:else}
-        <Places
+        <LocationTable
           heading="Worst first"
           missing={fleet.value?.missing_shards}
           places={found.slice(0, SHOWN_MAX)}

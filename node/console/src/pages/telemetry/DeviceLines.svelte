@@ -2,7 +2,7 @@
 <script lang="ts">
   import { request } from '$lib/api';
   import { load } from '$lib/load.svelte';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import { link } from '$lib/router.svelte';
   import { Loaded } from '$lib/ui';
   import Lines from './Lines.svelte';
@@ -40,7 +40,7 @@
 <div class="stack tight">
   <Loaded of={chart}>
     {#snippet children({ lines, last, missing })}
-      <Missing nodes={missing} />
+      <PartialDataWarning nodes={missing} />
       {#if last && lines.some(({ times }) => times.length > 0)}
         <Lines {lines} label={metric} {unit} from={seconds(last.from)} to={seconds(last.to)} {onrange} />
       {:else if missing.length === 0}

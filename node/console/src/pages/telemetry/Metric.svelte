@@ -3,7 +3,7 @@
   import { request } from '$lib/api';
   import { load } from '$lib/load.svelte';
   import { Loaded } from '$lib/ui';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import Chart from './Chart.svelte';
   import { seconds, type History } from './series';
 
@@ -31,7 +31,7 @@
 <div class="stack tight" style:min-height="{height + 18}px">
   <Loaded of={history}>
     {#snippet children(value)}
-      <Missing nodes={value.missing_nodes} />
+      <PartialDataWarning nodes={value.missing_nodes} />
       {#if value.points.length > 0}
         <Chart
           points={value.points}

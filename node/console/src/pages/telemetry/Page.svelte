@@ -1,10 +1,10 @@
 <script lang="ts">
-  import { request, type Answer } from '$lib/api';
+  import { request, type ResponseBody } from '$lib/api';
   import { clock } from '$lib/clock.svelte';
   import { load } from '$lib/load.svelte';
   import Filter from '$lib/parts/Filter.svelte';
   import Pager from '$lib/parts/Pager.svelte';
-  import { mistake } from '$lib/query';
+  import { parseSyntaxError } from '$lib/query';
   import { link, router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Empty, Field, Loaded, Page, QueryBar } from '$lib/ui';
   import DeviceLines from './DeviceLines.svelte';
@@ -20,7 +20,7 @@
     '-365d': 'year',
   };
   /** Default and maximum number of charts. Each chart queries every node. */
-  const [USUAL, MOST] = [4, 12];
+  const [CHARTS_DEFAULT, CHARTS_MAX] = [4, 12];
   /** Devices per page, with a line per device. Each line is one request. */
   const LINES = 10;
   const EXAMPLE = `mosquitto_pub -t umbel/devices/lamp/telemetry -m '{"temperature": 21.5}'`;
@@ -36,7 +36,10 @@
     async (signal) => {
       const path = device ? `/api/v1/devices/${encodeURIComponent(device)}/history/metrics` : '/api/v1/history/metrics';
       const query = { from, to, q: device ? null : q };
-      const { items, missing_nodes } = await request<Answer<'/api/v1/history/metrics'>>('GET', path, { query, signal });
+      const { items, missing_nodes } = await request<ResponseBody<'/api/v1/history/metrics'>>('GET', path, {
+        query,
+        signal,
+      });
       if (items.length === 0 && missing_nodes?.length)
         throw new Error(`the metrics are unavailable: no response from node ${missing_nodes.join(', ')}`);
       return new Map(items.map(({ name, unit }) => [name, unit ?? undefined]));
@@ -47,13 +50,13 @@
   const devices = load(async (signal) => {
     if (!isPerDevice) return undefined;
     const query = { q, limit: LINES, cursor: router.param('cursor') };
-    const { items, next } = await request<Answer<'/api/v1/devices'>>('GET', '/api/v1/devices', { query, signal });
+    const { items, next } = await request<ResponseBody<'/api/v1/devices'>>('GET', '/api/v1/devices', { query, signal });
     return { ids: items.map(({ id }) => id), next };
   });
   // The separator is a line break, because metric names can contain commas but no control characters.
   const chosen = $derived.by(() => {
     const named = [...new Set(router.param('metric').split('\n'))].filter(Boolean);
-    return named.length > 0 ? named.slice(0, MOST) : [...(names.value?.keys() ?? [])].slice(0, USUAL);
+    return named.length > 0 ? named.slice(0, CHARTS_MAX) : [...(names.value?.keys() ?? [])].slice(0, CHARTS_DEFAULT);
   });
   const download = $derived.by(() => {
     const pairs = Object.entries({ format: 'csv', device, q: device ? '' : q || '*', from, to }).filter(
@@ -64,7 +67,7 @@
 
   function toggle(name: string) {
     const next = chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name];
-    router.set({ metric: next.slice(-MOST).join('\n') });
+    router.set({ metric: next.slice(-CHARTS_MAX).join('\n') });
   }
 
   function show(from: Date, to: Date) {
@@ -121,7 +124,7 @@
       error={names.error}
       onsubmit={(q) => router.set({ q, cursor: null }, { push: true })}
     />{/if}
-  {#if !names.error || !mistake(names.error.message)}
+  {#if !names.error || !parseSyntaxError(names.error.message)}
     <Loaded of={names}>
       {#snippet children(units)}
         {#if chosen.length === 0}

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { columns, isolated, reading, summary, valueAt } from './series';
+import { columns, isolated, formatReading, summary, valueAt } from './series';
 
 const bucket = (seconds: number, avg: number, count = 1) => ({
   at: new Date(seconds * 1000).toISOString(),
@@ -9,7 +9,7 @@ const bucket = (seconds: number, avg: number, count = 1) => ({
   count,
 });
 
-test('no line is drawn across a silence', () => {
+test('no line is drawn across a gap in the data', () => {
   const [times, values] = columns([bucket(0, 1), bucket(10, 2), bucket(20, 3), bucket(220, 4)]);
   expect([times, values]).toEqual([
     [0, 10, 20, 120, 220],
@@ -33,5 +33,11 @@ test('the samples of other lines do not isolate a value', () => {
 });
 
 test('small and large values stay readable', () => {
-  expect([0, 21.456, 0.001234, 1234567, 1e-9].map(reading)).toEqual(['0', '21.46', '0.00123', '1,234,567', '1.00e-9']);
+  expect([0, 21.456, 0.001234, 1234567, 1e-9].map(formatReading)).toEqual([
+    '0',
+    '21.46',
+    '0.00123',
+    '1,234,567',
+    '1.00e-9',
+  ]);
 });

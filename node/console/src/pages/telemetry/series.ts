@@ -1,7 +1,7 @@
 /** Converts history buckets to chart data. */
-import type { Answer } from '$lib/api';
+import type { ResponseBody } from '$lib/api';
 
-export type History = Answer<'/api/v1/history'>;
+export type History = ResponseBody<'/api/v1/history'>;
 type Bucket = Pick<History['points'][number], 'at' | 'avg' | 'min' | 'max' | 'count'>;
 
 export type Columns = [seconds: number[], avg: (number | null)[], min: (number | null)[], max: (number | null)[]];
@@ -59,13 +59,13 @@ const PLAIN = new Intl.NumberFormat('en', {
 });
 
 /** Formats a measured value compactly. */
-export function reading(value: number): string {
+export function formatReading(value: number): string {
   const size = Math.abs(value);
   return size !== 0 && (size < 1e-4 || size >= 1e15) ? value.toExponential(2) : PLAIN.format(value);
 }
 
 export function withUnit(value: number, unit = ''): string {
-  return `${reading(value)}${/^(%|\/|$)/.test(unit) ? '' : ' '}${unit}`;
+  return `${formatReading(value)}${/^(%|\/|$)/.test(unit) ? '' : ' '}${unit}`;
 }
 
 /** Converts an RFC 3339 time to Unix seconds. */

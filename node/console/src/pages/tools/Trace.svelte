@@ -6,7 +6,7 @@
   import { count, duration } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Button, Card, Loaded, Problem, Status, type Tone } from '$lib/ui';
-  import Missing from '$lib/parts/Missing.svelte';
+  import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
   import Payload from './Payload.svelte';
 
   type Entry = Schemas['TraceEntry'];
@@ -75,7 +75,7 @@
     <Problem error={start.error ?? stop.error} />
     <Loaded of={trace}>
       {#snippet children(value)}
-        {#if value.started_at}<Missing nodes={value.missing_nodes} />{/if}
+        {#if value.started_at}<PartialDataWarning nodes={value.missing_nodes} />{/if}
         {#if value.items.length === 0}
           <p class="muted">
             {#if value.running}Waiting for device activity…

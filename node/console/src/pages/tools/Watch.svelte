@@ -5,13 +5,13 @@
   import { bytes, count, plural } from '$lib/format';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Problem, Status } from '$lib/ui';
-  import { frames } from './frames';
+  import { frames } from './sse';
   import Payload from './Payload.svelte';
 
   type Message = Schemas['MqttMessage'] & { number: number };
 
   const [MESSAGES_MAX, TOPICS_MAX] = [100, 300];
-  const DRAW_EVERY_MS = 300;
+  const RENDER_INTERVAL_MS = 300;
   const filter = $derived(router.param('filter'));
   const isByTopic = $derived(router.param('by') === 'topic');
   let typed = $derived(filter || 'umbel/devices/+/telemetry');
@@ -47,7 +47,7 @@
     draw();
     const timer = setInterval(
       () => isPaused || (all.seen === shown.seen && all.skipped === shown.skipped) || draw(),
-      DRAW_EVERY_MS,
+      RENDER_INTERVAL_MS,
     );
     follow().catch((thrown: unknown) => {
       if (!ending.signal.aborted) [error, isOpen] = [asError(thrown), false];

@@ -5,16 +5,16 @@
   import { api, ok } from '$lib/api';
   import { catalog } from '$lib/catalog';
   import { load } from '$lib/load.svelte';
-  import Reach from '$lib/parts/Reach.svelte';
+  import AffectedDevices from '$lib/parts/AffectedDevices.svelte';
   import { rolloutName, sum, type RolloutStatus } from '$lib/rollouts';
-  import { confirmation } from '$lib/trial';
+  import { confirmation } from '$lib/dry-run';
   import { Button, Dialog, Field, Problem } from '$lib/ui';
 
   let { status, spec, onchange }: { status: RolloutStatus; spec: object; onchange: () => void } = $props();
 
-  type Order = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback' | 'skip';
+  type RolloutAction = 'start' | 'pause' | 'resume' | 'advance' | 'abort' | 'rollback' | 'skip';
 
-  const ASKED = {
+  const CONFIRMATIONS = {
     skip: [
       'Skip absent devices',
       'Cancels the change for released devices that are offline or have never connected. The rollout then continues.',
@@ -31,7 +31,7 @@
     ],
   } as const;
 
-  let asked = $state<keyof typeof ASKED>();
+  let asked = $state<keyof typeof CONFIRMATIONS>();
   let reason = $state('');
   let force = $state(false);
 
@@ -40,7 +40,7 @@
   const isWaiting = $derived(sum(status.counts ?? {}, ['queued', 'sent']) > 0);
   const isForMany = $derived(!status.counts || sum(status.counts) > 1);
 
-  async function affected(order: Order, signal: AbortSignal): Promise<number | null> {
+  async function affected(order: RolloutAction, signal: AbortSignal): Promise<number | null> {
     if (order !== 'start')
       return status.counts ? sum(status.counts, order === 'skip' ? ['queued', 'sent'] : undefined) : null;
     // A draft has no executions yet, so a dry run of a copy counts its targets.
@@ -53,7 +53,7 @@
     return order ? untrack(() => affected(order, signal)) : null;
   });
 
-  async function send(chosen: Order) {
+  async function send(chosen: RolloutAction) {
     const order = chosen === 'skip' ? 'resume' : chosen;
     const body = {
       reason: reason.trim() || undefined,
@@ -93,11 +93,11 @@
   {const order = $derived(asked)}
   {const isFinal = $derived(order === 'abort' || order === 'rollback')}
   <Dialog
-    title="{ASKED[order][0]} {status.name}"
-    submit={ASKED[order][0]}
+    title="{CONFIRMATIONS[order][0]} {status.name}"
+    submit={CONFIRMATIONS[order][0]}
     danger={isFinal}
     confirm={isFinal && isForMany
-      ? ASKED[order][0].toLowerCase()
+      ? CONFIRMATIONS[order][0].toLowerCase()
       : order === 'start'
         ? confirmation(trial.value)
         : undefined}
@@ -105,8 +105,8 @@
     onsubmit={() => send(order)}
     onclose={() => (asked = undefined)}
   >
-    <p>{ASKED[order][1]}</p>
-    <Reach {trial} atMost={order !== 'start'} />
+    <p>{CONFIRMATIONS[order][1]}</p>
+    <AffectedDevices {trial} atMost={order !== 'start'} />
     <Field label="Reason" hint="Optional. Shown in the rollout's history.">
       <input bind:value={reason} maxlength="256" />
     </Field>

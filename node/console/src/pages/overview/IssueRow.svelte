@@ -1,42 +1,46 @@
 <!-- @component One item under "Needs attention", with its start time, likely cause and link. -->
 <script lang="ts">
   import { outage } from '$lib/fleet';
-  import { capital } from '$lib/format';
+  import { capitalize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Description from '$lib/parts/Description.svelte';
-  import { BLAME, reasonText } from '$lib/presence';
+  import { FAULT_DOMAINS, reasonText } from '$lib/presence';
   import { term } from '$lib/query';
   import { Button, Status, Time } from '$lib/ui';
-  import type { Concern } from './attention';
+  import type { Issue } from './attention';
 
-  let { concern, isFirst }: { concern: Concern; isFirst: boolean } = $props();
+  let { issue, isFirst }: { issue: Issue; isFirst: boolean } = $props();
 
-  const WORDS = { bad: 'critical', warn: 'warning', info: 'notice', idle: 'notice', ok: 'healthy' };
-  const site = $derived(concern.site);
+  const SEVERITY_LABELS = { bad: 'critical', warn: 'warning', info: 'notice', idle: 'notice', ok: 'healthy' };
+  const site = $derived(issue.site);
   const found = load(async (signal) => (site === undefined ? null : outage(site && term('site', site), signal)), {
     every: 30,
   });
-  const blame = $derived(found.value?.blame);
-  const isOurs = $derived(concern.side === 'ours' || blame === 'cluster');
-  const side = $derived(blame ? BLAME[blame].short : concern.side && (isOurs ? 'Platform' : 'Device or network'));
-  const since = $derived(found.value?.since ?? concern.since);
+  const faultDomain = $derived(found.value?.faultDomain);
+  const isOurs = $derived(issue.side === 'ours' || faultDomain === 'cluster');
+  const side = $derived(
+    faultDomain ? FAULT_DOMAINS[faultDomain].short : issue.side && (isOurs ? 'Platform' : 'Device or network'),
+  );
+  const since = $derived(found.value?.since ?? issue.since);
   const detail = $derived(
-    found.value ? `${capital(reasonText(found.value.reason))}. ${blame ? BLAME[blame].advice : ''}` : concern.detail,
+    found.value
+      ? `${capitalize(reasonText(found.value.reason))}. ${faultDomain ? FAULT_DOMAINS[faultDomain].advice : ''}`
+      : issue.detail,
   );
 </script>
 
-<li class={concern.handled ? 'idle' : concern.tone}>
-  <Status bare tone={concern.tone} label={WORDS[concern.tone]} />
+<li class={issue.handled ? 'idle' : issue.tone}>
+  <Status bare tone={issue.tone} label={SEVERITY_LABELS[issue.tone]} />
   <div class="what">
-    <strong>{concern.title}</strong>
+    <strong>{issue.title}</strong>
     {#if detail}<p class="muted"><Description text={detail} /></p>{/if}
   </div>
   <div class="row more">
-    {#if concern.handled}<span class="chip idle">{concern.handled}</span>{/if}
+    {#if issue.handled}<span class="chip idle">{issue.handled}</span>{/if}
     {#if side}<span class={['chip', isOurs ? 'bad' : 'idle']}>{side}</span>{/if}
     {#if since}<span class="muted since">started <Time at={since} /></span>{/if}
-    <Button small variant={isFirst && !concern.handled ? 'primary' : 'plain'} href={concern.href}>
-      {concern.button}
+    <Button small variant={isFirst && !issue.handled ? 'primary' : 'plain'} href={issue.href}>
+      {issue.button}
     </Button>
   </div>
 </li>

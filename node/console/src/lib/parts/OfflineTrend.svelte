@@ -5,7 +5,7 @@
   import { count } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { Card, Loaded } from '$lib/ui';
-  import Missing from './Missing.svelte';
+  import PartialDataWarning from './PartialDataWarning.svelte';
 
   /** `offline` is the current count, because the last point of the history can be minutes old. */
   let { query = '', offline }: { query?: string; offline: number } = $props();
@@ -38,7 +38,7 @@
         {/each}
       </div>
       <div class="axis muted" aria-hidden="true"><span>6 h ago</span><span>3 h ago</span><span>now</span></div>{/if}
-    <Missing nodes={outages.value?.missing_nodes} />
+    <PartialDataWarning nodes={outages.value?.missing_nodes} />
   </Loaded>
 </Card>
 

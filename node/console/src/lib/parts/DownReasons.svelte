@@ -1,10 +1,10 @@
 <!-- @component The reasons why devices are down, with their likely cause. -->
 <script lang="ts">
   import type { Schemas } from '../api';
-  import { DOWN } from '../fleet';
-  import { capital, count } from '../format';
-  import { BLAME, blameOf, reasonText } from '../presence';
-  import { both, term } from '../query';
+  import { DOWN_QUERY } from '../fleet';
+  import { capitalize, count } from '../format';
+  import { FAULT_DOMAINS, faultDomainOf, reasonText } from '../presence';
+  import { allOf, term } from '../query';
   import { link } from '../router.svelte';
 
   let { reasons, query = '' }: { reasons: Schemas['ValueCount'][]; query?: string } = $props();
@@ -15,14 +15,17 @@
   <tbody>
     {#each reasons as { value, count: devices } (value)}
       {const reason = $derived(value.toUpperCase())}
-      {const blame = $derived(blameOf(reason))}
+      {const faultDomain = $derived(faultDomainOf(reason))}
       <tr>
         <th scope="row">
-          <a href={link.devices(both(query, DOWN, term('reason', reason)))}>{capital(reasonText(reason))}</a>
+          <a href={link.devices(allOf(query, DOWN_QUERY, term('reason', reason)))}>{capitalize(reasonText(reason))}</a>
         </th>
         <td>
-          {#if blame}<span class={['chip', { bad: blame === 'cluster' }]} title={BLAME[blame].advice}>
-              {BLAME[blame].short}
+          {#if faultDomain}<span
+              class={['chip', { bad: faultDomain === 'cluster' }]}
+              title={FAULT_DOMAINS[faultDomain].advice}
+            >
+              {FAULT_DOMAINS[faultDomain].short}
             </span>{/if}
         </td>
         <td class="num">{count(devices)}</td>

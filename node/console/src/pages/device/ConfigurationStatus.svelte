@@ -6,7 +6,7 @@
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Card, Diff, Problem, Status } from '$lib/ui';
-  import { CLASSIC, unmet } from './shadow';
+  import { CLASSIC, shadowDelta } from './shadow';
 
   let { id, device }: { id: string; device: Schemas['Device'] } = $props();
 
@@ -37,7 +37,7 @@
     const origins = Object.values(isObject(wanted.value?.origin) ? wanted.value.origin : {}).map(String);
     return [...new Set(origins.filter((origin) => origin.includes(' ')).map((origin) => origin.split(' ')[0] ?? ''))];
   });
-  const open = $derived(shadow.value && unmet(shadow.value));
+  const open = $derived(shadow.value && shadowDelta(shadow.value));
 </script>
 
 <Card title="Configuration">

@@ -2,7 +2,7 @@
 <script lang="ts" module>
   import type { Tone } from '../ui';
 
-  export interface Figure {
+  export interface Stat {
     label: string;
     value: string;
     note?: string;
@@ -14,11 +14,11 @@
 <script lang="ts">
   import { Status } from '../ui';
 
-  let { figures }: { figures: Figure[] } = $props();
+  let { stats }: { stats: Stat[] } = $props();
 </script>
 
 <div class="figures">
-  {#each figures as { label, value, note, tone, href } (label)}
+  {#each stats as { label, value, note, tone, href } (label)}
     <svelte:element this={href ? 'a' : 'div'} class="figure" {href}>
       <span class="muted">
         {#if tone}<Status {tone} {label} />{:else}{label}{/if}

@@ -1,8 +1,8 @@
-// Takes the picture of the README: the overview of `umbel dev --demo` while a site is dark and a rollout is stopped.
-// `node scripts/picture.js [FILE]`, with the program in $UMBEL.
+// Takes the README's screenshot: the overview of `umbel dev --demo` with a site outage and a stopped rollout.
+// Usage: `node scripts/screenshot.js [FILE]`. $UMBEL is the path of the binary.
 import { chromium } from '@playwright/test';
 import { BROWSER } from '../e2e/browser.js';
-import { startDev, until } from '../e2e/dev.js';
+import { startDev, waitUntil } from '../e2e/dev.js';
 
 const ROLLOUT = {
   targets: { query: 'type:thermostat state:online' },
@@ -27,7 +27,7 @@ try {
     headers: { 'Content-Type': 'application/json' },
     body: JSON.stringify({ spec: ROLLOUT }),
   };
-  await until('the rollout is made', async () => (await fetch(url, put)).ok);
+  await waitUntil('the rollout is made', async () => (await fetch(url, put)).ok);
   const alert = page.getByRole('link', { name: 'Open alert', exact: true }).first();
   await alert.waitFor();
   await page.reload();

@@ -4,7 +4,7 @@ import { load, type Load } from './load.svelte';
 import { session } from './session.svelte';
 
 /** Debounce delay for the dry run. */
-export const TYPING_MS = 300;
+export const DEBOUNCE_MS = 300;
 
 /**
  * Dry-runs a rollout whenever its spec changes. The result is the number of affected devices, or `null` if it is
@@ -14,14 +14,14 @@ export function dryRun(name: () => string, spec: () => object | undefined): Load
   return load(async (signal) => {
     const [called, tried] = [name(), spec()];
     if (!tried) return undefined;
-    await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
+    await new Promise((resolve) => setTimeout(resolve, DEBOUNCE_MS));
     return (await catalog.create('rollouts', called, tried, { dryRun: true, signal })).device_count ?? null;
   }) as Load<number | null>;
 }
 
 /** Counts the devices of a query. Returns `null` if a device scope or a failure would make the count too low. */
 export async function countDevices(q: string, signal: AbortSignal): Promise<number | null> {
-  if (session.reach('devices') !== '*') return null;
+  if (session.scope('devices') !== '*') return null;
   const counted = await ok(api.GET('/api/v1/devices/count', { params: { query: { q } }, signal })).catch(() => null);
   return !counted || counted.missing_shards?.length ? null : counted.count;
 }

@@ -1,11 +1,11 @@
 <!-- @component Sites or regions with their share of devices that are down. -->
 <script lang="ts">
-  import { down, expected, health, parts, total, type Counts, type Place } from '../fleet';
+  import { downCount, expectedCount, health, barSegments, total, type Counts, type PlaceCounts } from '../fleet';
   import { partialCount, percent, UNKNOWN } from '../format';
   import { Bar, Status } from '../ui';
 
   interface Props {
-    places: Place[];
+    places: PlaceCounts[];
     heading: string;
     href: (name: string) => string;
     /** Shards whose devices are not counted. */
@@ -14,7 +14,7 @@
 
   let { places, heading, href, missing }: Props = $props();
   const status = (devices: Counts) =>
-    missing?.length && down(devices) === 0 ? { tone: 'idle' as const, label: UNKNOWN } : health(devices);
+    missing?.length && downCount(devices) === 0 ? { tone: 'idle' as const, label: UNKNOWN } : health(devices);
 </script>
 
 <table class="table">
@@ -34,11 +34,11 @@
             <Status bare {...status(devices)} /><a href={href(name)} class="truncate" title={name} dir="auto">{name}</a>
           </span>
         </th>
-        <td class="wide-only"><Bar parts={parts(devices)} /></td>
+        <td class="wide-only"><Bar parts={barSegments(devices)} /></td>
         <td class={['num', health(devices).tone === 'bad' ? 'bad toned' : 'muted']}>
-          {down(devices) > 0 && !missing?.length ? percent(down(devices), expected(devices)) : ''}
+          {downCount(devices) > 0 && !missing?.length ? percent(downCount(devices), expectedCount(devices)) : ''}
         </td>
-        <td class={['num', { muted: down(devices) === 0 }]}>{partialCount(down(devices), missing)}</td>
+        <td class={['num', { muted: downCount(devices) === 0 }]}>{partialCount(downCount(devices), missing)}</td>
         <td class="num muted">{partialCount(total(devices), missing)}</td>
       </tr>
     {/each}

@@ -2,30 +2,30 @@ import { expect, test } from 'vitest';
 import { differences } from './diff';
 import { csvLine } from './download';
 import { duration, partialCount, percent, timestamp } from './format';
-import { both, mistake, term, typing } from './query';
+import { allOf, parseSyntaxError, term, tokenAtCaret } from './query';
 import { stageSizes } from './rollouts';
-import { audience, nextVersion, versions } from './versions';
+import { targetQuery, nextVersion, versions } from './versions';
 
-test('a value means itself in a query', () => {
+test('a quoted value matches literally in a query', () => {
   expect(term('site', 'plant-7')).toBe('site:plant-7');
   expect(term('site', '-x')).toBe('site:"-x"');
   expect(term('site', 'OR')).toBe('site:"OR"');
   expect(term('site', 'a* "b" \\')).toBe('site:"a* \\"b\\" \\\\"');
 });
 
-test('narrowing a query does not change what its OR means', () => {
-  expect(both('site:a OR site:b', 'state:offline')).toBe('(site:a OR site:b) state:offline');
-  expect(both('site:(a OR b)', '*', '', 'type:"x OR y"')).toBe('site:(a OR b) type:"x OR y"');
+test('combining queries preserves the precedence of OR', () => {
+  expect(allOf('site:a OR site:b', 'state:offline')).toBe('(site:a OR site:b) state:offline');
+  expect(allOf('site:(a OR b)', '*', '', 'type:"x OR y"')).toBe('site:(a OR b) type:"x OR y"');
 });
 
 test('completion knows whether a field or a value is being typed', () => {
-  expect(typing('site:hq sta')).toEqual({ prefix: 'sta', from: 8 });
-  expect(typing('state:(offline OR st')).toEqual({ field: 'state', prefix: 'st', from: 18 });
-  expect(typing('site:"north h')).toEqual({ field: 'site', prefix: 'north h', from: 5 });
-  expect(mistake('column 8: never closed')).toEqual({ column: 8, cause: 'never closed' });
+  expect(tokenAtCaret('site:hq sta')).toEqual({ prefix: 'sta', from: 8 });
+  expect(tokenAtCaret('state:(offline OR st')).toEqual({ field: 'state', prefix: 'st', from: 18 });
+  expect(tokenAtCaret('site:"north h')).toEqual({ field: 'site', prefix: 'north h', from: 5 });
+  expect(parseSyntaxError('column 8: never closed')).toEqual({ column: 8, cause: 'never closed' });
 });
 
-test('a share is rounded neither to none nor to all', () => {
+test('a percentage is never rounded to 0% or 100%', () => {
   expect([0, 1, 50_000, 995_000, 999_999, 1_000_000].map((part) => percent(part, 1_000_000))).toEqual([
     '0%',
     '<0.1%',
@@ -47,7 +47,7 @@ test('times are short, and exact on demand', () => {
   expect(timestamp('2027-01-31T23:00:00.900+01:00', true)).toBe('2027-01-31 22:00:00 UTC');
 });
 
-test('an export runs nothing in a spreadsheet', () => {
+test('a CSV export escapes spreadsheet formulas', () => {
   expect(csvLine(['=1+1', ' @x', '-3.5', 'a;"b"', 'x\ny'])).toBe(`'=1+1,' @x,-3.5,"a;""b""","x\ny"\r\n`);
 });
 
@@ -66,7 +66,7 @@ test('an incomplete count is a lower bound, and never zero', () => {
   expect([partialCount(0, []), partialCount(1200, [3]), partialCount(0, [3])]).toEqual(['0', '≥ 1,200', 'unknown']);
 });
 
-test('differences are told member by member, whatever the members are called', () => {
+test('differences are reported per field, for any field name', () => {
   expect(differences({ a: { b: 1, c: [1] }, d: {} }, { a: { b: 2, c: [1] }, constructor: null })).toEqual([
     { path: 'a.b', before: 1, after: 2 },
     { path: 'constructor', before: undefined, after: null },
@@ -74,7 +74,7 @@ test('differences are told member by member, whatever the members are called', (
   ]);
 });
 
-test('stages are as large as the node makes them', () => {
+test('stage sizes match those that the node computes', () => {
   const stages = [{ size: 10 }, { size: '7%' }, { size: '50%' }, { size: '100%' }];
   expect(stageSizes(stages, { succeeded: 28, failed: 2, waiting: 70, skipped: 5 })).toEqual([
     { size: 10, released: 10 },
@@ -87,5 +87,5 @@ test('stages are as large as the node makes them', () => {
 test('versions compare as numbers', () => {
   const spec = { site: 'north hall', type: '*', versions: { 'v2.9': {}, 'v2.10': {}, 'v1.0': {} } };
   expect(versions(spec)).toEqual(['v2.10', 'v2.9', 'v1.0']);
-  expect([nextVersion(spec), audience(spec)]).toEqual(['v2.11', 'site:"north hall"']);
+  expect([nextVersion(spec), targetQuery(spec)]).toEqual(['v2.11', 'site:"north hall"']);
 });
