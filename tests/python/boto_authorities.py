@@ -35,7 +35,7 @@ def signed(by, name, subject):
     return read(f"{name}.pem")
 
 
-def is_let_in(name):
+def is_accepted(name):
     """Returns whether the device is accepted. After a close without a response, clients retry until they time out."""
     command = ["timeout", "4", "mosquitto_pub", "-h", args.host, "-p", args.mqtts, "--cafile", args.ca, "-V", "311", "-q", "1"]
     command += ["--cert", f"{name}.pem", "--key", f"{name}.key", "-i", name, "-t", f"umbel/devices/{name}/x", "-m", "1"]
@@ -80,15 +80,15 @@ signed("maker", "door-1", "door-1")
 until = time.monotonic() + 30
 while not known(ca):
     assert time.monotonic() < until, "it goes on record"
-    assert not is_let_in("door-1"), "nobody activated it"
+    assert not is_accepted("door-1"), "nobody activated it"
 [(door, status)] = known(ca).items()
 assert status == "PENDING_ACTIVATION", status
 client.update_certificate(certificateId=door, newStatus="ACTIVE")
-assert is_let_in("door-1")
+assert is_accepted("door-1")
 
 client.update_ca_certificate(certificateId=ca, newStatus="INACTIVE")
 signed("maker", "door-2", "door-2")
-assert is_let_in("door-1") and not is_let_in("door-2") and len(known(ca)) == 1, "only nobody new comes in"
+assert is_accepted("door-1") and not is_accepted("door-2") and len(known(ca)) == 1, "only nobody new comes in"
 refused("CertificateStateException", client.delete_ca_certificate, certificateId=ca)
 client.update_certificate(certificateId=door, newStatus="INACTIVE")
 client.delete_ca_certificate(certificateId=ca)
@@ -117,7 +117,7 @@ assert (shown["status"], shown["autoRegistrationStatus"], shown["certificateMode
 client.update_ca_certificate(certificateId=ca, newStatus="ACTIVE", newAutoRegistrationStatus="ENABLE")
 signed("other", "lamp-1", "lamp-1")
 until = time.monotonic() + 30
-while not is_let_in("lamp-1"):
+while not is_accepted("lamp-1"):
     assert time.monotonic() < until, "the template makes it a thing"
 assert client.list_thing_principals(thingName="lamp-1")["principals"], "with its certificate"
 client.update_ca_certificate(certificateId=ca, removeAutoRegistration=True)

@@ -167,7 +167,7 @@ def walk_through(dev: Dev) -> None:
     assert (second["activity_type"], second["start_timestamp"]) == ("AUDIO", 1796467000), second
 
     settings(dev, camera)
-    rights(dev, early)
+    access_control(dev, early)
     assert [len(telegram.about(*words)) for words in (("Camera Online", 2), ("Camera Offline",), (sound,), (late,), (slow,))] == [2, 1, 0, 2, 1]
     assert telegram.about("Camera Offline")[0]["answered"] < telegram.about("Camera Online")[1]["answered"]
     assert not was_in_time or len(telegram.about(prompt)) == 1
@@ -184,7 +184,7 @@ def settings(dev: Dev, camera: Camera) -> None:
     assert "volume" in dev.api("POST", path, {"volume": 11}).json(400)["error"]
 
 
-def rights(dev: Dev, event: str) -> None:
+def access_control(dev: Dev, event: str) -> None:
     """Changes are audited. Access requires a login, and excludes the cameras of other sites."""
     login = dev.secure("POST", "/api/v1/login", {"name": "admin", "password": (dev.data / "admin-password").read_text().strip()})
     admin = {"Cookie": login.headers["Set-Cookie"].split(";")[0], "X-CSRF-Token": login.json()["csrf"]}
@@ -376,9 +376,9 @@ def cluster(dev: Dev) -> None:
     eventually("its file is away", lambda: "does not answer" in dev.api("GET", f"/api/media/segment/{prompt}/2.ts").json(503)["error"])
 
 
-STORIES: dict[str, tuple[Callable[[Dev], None], int]] = {"walk-through": (walk_through, 1), "files": (files, 1), "kills": (kills, 1), "cluster": (cluster, 3)}
+SCENARIOS: dict[str, tuple[Callable[[Dev], None], int]] = {"walk-through": (walk_through, 1), "files": (files, 1), "kills": (kills, 1), "cluster": (cluster, 3)}
 
 if __name__ == "__main__":
-    story, nodes = STORIES[sys.argv[2]]
+    scenario, nodes = SCENARIOS[sys.argv[2]]
     with tempfile.TemporaryDirectory() as folder, Dev(sys.argv[1], Path(folder), nodes) as running:
-        story(running)
+        scenario(running)

@@ -124,7 +124,7 @@ def in_version_3():
     rows.row("nothing arrives", not any(m.topic == "anything" for m in watcher.heard()))
 
 
-def at_the_door():
+def connect_authorization():
     for v5 in (True, False):
         try:
             Client(args.mqtts, "other", v5=v5, tls=tls).close()
@@ -141,6 +141,6 @@ def at_the_door():
 
 in_version_5()
 in_version_3()
-at_the_door()
+connect_authorization()
 watcher.close()
 rows.finish()

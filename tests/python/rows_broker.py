@@ -153,7 +153,7 @@ def shared():
         client.close()
 
 
-def a_group_with_a_member_that_is_away():
+def shared_group_with_offline_member():
     member = Client(args.mqtt, "persistent", expiry=600)
     member.subscribe("$share/away/jobs")
     member.close()
@@ -228,7 +228,7 @@ lifecycle()
 dollar_topics()
 retained()
 shared()
-a_group_with_a_member_that_is_away()
+shared_group_with_offline_member()
 limits()
 web_sockets()
 watcher.close()

@@ -93,7 +93,7 @@ def messages():
     late.close()
 
 
-def closed_doors():
+def denied_requests():
     """Requests that the device's policy does not allow fail with the same errors as on AWS."""
     for path in ("/retainedMessage", f"/retainedMessage/umbel/devices/{thing}/kept", "/connections/watcher"):
         seen = rest("GET", path)
@@ -104,6 +104,6 @@ def closed_doors():
 shadows()
 names()
 messages()
-closed_doors()
+denied_requests()
 client.close()
 rows.finish()

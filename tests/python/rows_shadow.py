@@ -53,7 +53,7 @@ def reported(state, **more):
     return {"state": {"reported": state}, **more}
 
 
-def life_of_a_shadow(kind, shadow, name):
+def shadow_lifecycle(kind, shadow, name):
     """The lifecycle of a shadow, from creation through deletion to re-creation."""
 
     def same(what, seen, wanted):
@@ -253,7 +253,7 @@ def limits():
         rows.same(f"no such name {bad[:50]}", ask(bad, "update", desired({"a": 1})), [])
 
 
-def too_many_at_once():
+def in_flight_limit():
     """A thing can have ten requests in flight. Further requests are rejected, and every request gets a response."""
     shadow, requests = named("busy"), 60
     for n in range(requests):
@@ -298,13 +298,13 @@ def reserved_topics():
     rows.same("the will is not done", ask(base, "get")[0][1]["code"], 404)
 
 
-life_of_a_shadow("classic", classic("thing"), "thing")
-life_of_a_shadow("named", named("part"), "part")
+shadow_lifecycle("classic", classic("thing"), "thing")
+shadow_lifecycle("named", named("part"), "part")
 errors()
 merging()
 deltas()
 limits()
-too_many_at_once()
+in_flight_limit()
 reserved_topics()
 client.close()
 rows.finish()

@@ -196,9 +196,7 @@ def test_every_handler_outcome_completes_the_execution_and_the_next_one_runs(nod
         assert client.wait(PATIENCE)
 
 
-def test_exit_during_a_handler_is_clean_and_the_next_start_reports_the_outcome(
-    node, name, folder
-):
+def test_exit_during_a_handler_is_clean_and_the_next_start_reports_the_outcome(node, name, folder):
     source = """
         import sys, threading
         from umbel_edge import Client

@@ -143,7 +143,7 @@ tests:
               summary: 'the clocks of two nodes are 30s apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
               action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
 
-  - name: suspect storage and full storage
+  - name: quarantined shards and a full disk
     interval: 15s
     input_series:
       - { series: 'umbel_shard_groups{instance="a", state="quarantined"}', values: '0x4 2x36' }
