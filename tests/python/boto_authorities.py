@@ -1,4 +1,4 @@
-"""An authority of somebody else, whose devices are registered when they connect first."""
+"""An external CA with just-in-time registration of its devices."""
 
 import json
 import os
@@ -35,8 +35,8 @@ def signed(by, name, subject):
     return read(f"{name}.pem")
 
 
-def is_let_in(name):
-    """Clients that see their connection end without an answer try again until their time is up."""
+def is_accepted(name):
+    """Returns whether the device is accepted. After a close without a response, clients retry until they time out."""
     command = ["timeout", "4", "mosquitto_pub", "-h", args.host, "-p", args.mqtts, "--cafile", args.ca, "-V", "311", "-q", "1"]
     command += ["--cert", f"{name}.pem", "--key", f"{name}.key", "-i", name, "-t", f"umbel/devices/{name}/x", "-m", "1"]
     return subprocess.run(command, cwd=folder, check=False, capture_output=True).returncode == 0
@@ -80,15 +80,15 @@ signed("maker", "door-1", "door-1")
 until = time.monotonic() + 30
 while not known(ca):
     assert time.monotonic() < until, "it goes on record"
-    assert not is_let_in("door-1"), "nobody activated it"
+    assert not is_accepted("door-1"), "nobody activated it"
 [(door, status)] = known(ca).items()
 assert status == "PENDING_ACTIVATION", status
 client.update_certificate(certificateId=door, newStatus="ACTIVE")
-assert is_let_in("door-1")
+assert is_accepted("door-1")
 
 client.update_ca_certificate(certificateId=ca, newStatus="INACTIVE")
 signed("maker", "door-2", "door-2")
-assert is_let_in("door-1") and not is_let_in("door-2") and len(known(ca)) == 1, "only nobody new comes in"
+assert is_accepted("door-1") and not is_accepted("door-2") and len(known(ca)) == 1, "only nobody new comes in"
 refused("CertificateStateException", client.delete_ca_certificate, certificateId=ca)
 client.update_certificate(certificateId=door, newStatus="INACTIVE")
 client.delete_ca_certificate(certificateId=ca)
@@ -117,14 +117,14 @@ assert (shown["status"], shown["autoRegistrationStatus"], shown["certificateMode
 client.update_ca_certificate(certificateId=ca, newStatus="ACTIVE", newAutoRegistrationStatus="ENABLE")
 signed("other", "lamp-1", "lamp-1")
 until = time.monotonic() + 30
-while not is_let_in("lamp-1"):
+while not is_accepted("lamp-1"):
     assert time.monotonic() < until, "the template makes it a thing"
 assert client.list_thing_principals(thingName="lamp-1")["principals"], "with its certificate"
 client.update_ca_certificate(certificateId=ca, removeAutoRegistration=True)
 shown = client.describe_ca_certificate(certificateId=ca)
 assert shown["certificateDescription"]["autoRegistrationStatus"] == "DISABLE" and "registrationConfig" not in shown, shown
 
-# The cluster's own authority admits whom it signed, and AWS has no word for that.
+# The cluster's own CA accepts every certificate that it signed. AWS has no equivalent mode.
 listed = [one["certificateId"] for one in everything("list_ca_certificates", "certificates")]
 assert len(listed) == 2 and ca in listed, listed
 [own] = [one for one in listed if one != ca]
