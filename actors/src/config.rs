@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use umbel_core::{device::Rules, event, ids::ClientId};
+use umbel_core::{device::Rules, events, ids::ClientId};
 
 use crate::bookkeeping::restart_policy::RestartPolicy;
 
@@ -43,7 +43,7 @@ pub struct Config {
     /// How long entries of the audit log are kept; zero for ever.
     pub audit_kept: Duration,
     /// How many events of devices are kept.
-    pub events: event::Limits,
+    pub events: events::Limits,
     /// Devices that this node brings another configuration in a second.
     pub configurations_per_second: u32,
     /// Events kept for readers of the feed.
@@ -70,7 +70,7 @@ impl Default for Config {
             rules: Rules::default(),
             last_words_max: 500_000,
             audit_kept: Duration::from_hours(400 * 24),
-            events: event::Limits::default(),
+            events: events::Limits::default(),
             configurations_per_second: 200,
             feed_capacity: 16_384,
             tick: Duration::from_millis(250),

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use serde::Serialize;
 use tokio::sync::watch;
 use umbel_core::{
-    certificate::CertificateId,
+    certificates::CertificateId,
     ids::{ClientId, EventId},
     time::Timestamp,
 };

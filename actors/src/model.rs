@@ -9,11 +9,11 @@ use thiserror::Error;
 use umbel_core::{
     access::Selector,
     audit::{Entry, Stamp},
-    certificate::{Certificate, CertificateId, Conflict},
-    device::{DeviceRecord, Known, Presence},
+    certificates::{Certificate, CertificateId, Conflict},
+    device::{DeviceRecord, Presence},
     ids::{ClientId, DeviceId, ShadowName, ShardId},
     index::Tally,
-    query::{Facts, Field, Query, Value},
+    query::{Facts, Field, Known, Query, Value},
     time::Timestamp,
 };
 use umbel_storage::ledger::Refusal;

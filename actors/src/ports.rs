@@ -4,10 +4,10 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use umbel_core::{
     device::DeviceRecord,
-    event::Event,
-    execution::Obsolete,
+    events::Event,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
+    rollouts::execution::Obsolete,
     time::{Tick, Timestamp},
 };
 use umbel_storage::PeerError;

@@ -4,14 +4,19 @@
 use std::time::Duration;
 
 use rand::Rng;
+use umbel_core::backoff::{self, Jitter};
 
 const FIRST: Duration = Duration::from_millis(500);
 const LONGEST: Duration = Duration::from_secs(30);
 
-/// The pause after so many failures before this one; `draw` is a random number from 0 to 1.
-pub(crate) fn pause(failures: u32, draw: f64) -> Duration {
-    let doubled = FIRST.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX));
-    doubled.min(LONGEST).mul_f64(0.5 + draw / 2.0)
+/// Returns a random delay for the next attempt after `failures` earlier failures.
+pub(crate) fn jittered_delay(failures: u32) -> Duration {
+    let backoff = backoff::Backoff {
+        first: FIRST,
+        max: LONGEST,
+        jitter: Jitter::Half,
+    };
+    backoff.delay(failures, rand::rng().random())
 }
 
 /// How long to pause next.
@@ -25,7 +30,7 @@ impl Backoff {
 
     /// The pause after one more failure.
     pub(crate) fn after_failure(&mut self) -> Duration {
-        let pause = pause(self.0, rand::rng().random());
+        let pause = jittered_delay(self.0);
         self.0 += 1;
         pause
     }

@@ -63,12 +63,11 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use umbel_core::{
-        catalog::Name,
         device::{
             Attributes, DisconnectReason, Evidence, Flaps, Kind, LastError, Link, PendingWill,
             Presence, Reason, Session, VersionNumber, Will,
         },
-        ids::{ClientId, NodeId, SessionEpoch},
+        ids::{ClientId, Name, NodeId, SessionEpoch},
         message::{Message, Properties, Qos},
         shadow::{StoredDocument, StoredSection},
         time::Timestamp,

@@ -27,7 +27,7 @@ pub enum Table {
     Catalog = 9,
     /// Entries of the audit log, in any shard: key = time and name, the latest first (see `umbel_core::audit`). Since 0.2.
     Audit = 10,
-    /// What is known of certificates: key = certificate id (see `umbel_core::certificate`). Since 0.2.
+    /// What is known of certificates: key = certificate id (see `umbel_core::certificates`). Since 0.2.
     Certificate = 11,
     /// Which certificates devices have: key = device id, 0, certificate id. Since 0.2.
     CertificateOf = 12,
@@ -46,7 +46,7 @@ pub enum Table {
     Media = 20,
     /// Values that expire, in the shard of their key: key = kind of row, then its key or its end (see `actors`). Since 0.2.
     Kv = 25,
-    /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controller`). Since 0.2.
+    /// Metadata and certificates of F2 controllers: key = kind of record, then its name (see `umbel_core::controllers`). Since 0.2.
     Controller = 24,
     /// Links of sites, and what is known of the other end's items: key = kind of row, site, item (see `actors`). Since 0.2.
     Replica = 21,

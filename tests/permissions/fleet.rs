@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::DeviceKey;
 use umbel_tests::{Answer, Authority, Served, Session, eventually};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use umbel_core::alert::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe};
+use umbel_core::alerts::{Alert, Alerts, Delivery, Groups, Listing, NotAcknowledged, Probe};
 
 use super::{
     owner::HOME,

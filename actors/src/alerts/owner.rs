@@ -4,11 +4,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use umbel_core::{
-    alert::{Alerts, Groups, History, Key, Probe, Row, Verdict},
-    device::{DeviceRecord, Kind, Known},
+    alerts::{Alerts, Groups, History, Key, Probe, Row, Verdict},
+    device::{DeviceRecord, Kind},
     ids::{DeviceId, ShardId},
-    index::Tally,
-    query::Field,
+    query::{Field, Known},
 };
 use umbel_storage::{
     codec,
@@ -91,7 +90,7 @@ pub(super) async fn survey(
 ) -> Result<Groups, Refused> {
     let shards = fleet.owned(shards)?;
     // Only a node that is newer knows fields that this one does not.
-    let by = probe.by.as_deref().map(Tally::field).transpose();
+    let by = probe.by.as_deref().map(Field::parse_grouping).transpose();
     let by = by.map_err(|_unknown| Refused::Unavailable)?;
     let read = move || {
         for shard in &shards {

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    alert::{Alert, Delivery, Groups, Listing, Named, NotAcknowledged, Probe},
-    catalog::Name,
-    ids::{NodeId, ShardId},
+    alerts::{Alert, Delivery, Groups, Listing, Named, NotAcknowledged, Probe},
+    ids::{Name, NodeId, ShardId},
     time::Timestamp,
 };
 

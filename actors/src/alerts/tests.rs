@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use umbel_core::{
-    alert::{
+    alerts::{
         Alerts, Bound, Cause, Channel, Concern, Evaluation, Failure, Finding, GroupCount, Groups,
         Key, Level, Listing, NotAcknowledged, Probe, Row, State,
     },
-    catalog::{Catalog, Name, Resource},
-    ids::ShardId,
+    catalog::{Catalog, Resource},
+    ids::{Name, ShardId},
     query::{Query, Value},
     time::Timestamp,
 };

@@ -4,59 +4,37 @@
 //! as the log takes their epochs. The broker bounds take-overs within its node, the owner of a record those between
 //! nodes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
-use umbel_core::{ids::ClientId, time::Tick};
+use umbel_core::{ids::ClientId, time::Tick, token_bucket::TokenBucket};
 
 /// Take-overs in a row; one more is allowed each second. A few in a row is what a client on a bad network does.
-const BURST: u8 = 20;
+const BURST: u32 = 20;
 /// Clients that are remembered. Beyond, those that were calm for a while are forgotten, and if there are none, nobody
 /// is refused: a bound on memory and not on strangers.
 const CLIENTS_MAX: usize = 4_096;
 
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    used: u8,
-    at: Tick,
-}
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counts the take-overs of each client: a few in a row are let in, then one a second.
 #[derive(Debug, Default)]
-pub struct TakeOvers(Mutex<BTreeMap<ClientId, Bucket>>);
+pub struct TakeOvers(Mutex<BTreeMap<ClientId, TokenBucket<Tick>>>);
 
 impl TakeOvers {
     /// Counts a take-over; false if it is one too many.
     pub fn admit(&self, client: &ClientId, now: Tick) -> bool {
         let mut buckets = self.0.lock();
         if buckets.len() >= CLIENTS_MAX && !buckets.contains_key(client) {
-            buckets.retain(|_, bucket| bucket.leak(now) > 0);
+            buckets.retain(|_, bucket| !bucket.is_full(now));
             if buckets.len() >= CLIENTS_MAX {
                 return true;
             }
         }
         let bucket = buckets
             .entry(client.clone())
-            .or_insert(Bucket { used: 0, at: now });
-        if bucket.leak(now) >= BURST {
-            return false;
-        }
-        bucket.used += 1;
-        true
-    }
-}
-
-impl Bucket {
-    /// What is left of the take-overs after the time that went by.
-    fn leak(&mut self, now: Tick) -> u8 {
-        let seconds = (now - self.at).as_secs();
-        if seconds > 0 {
-            self.used = self
-                .used
-                .saturating_sub(u8::try_from(seconds).unwrap_or(u8::MAX));
-            self.at = now;
-        }
-        self.used
+            .or_insert_with(|| TokenBucket::full(now));
+        bucket.try_take(INTERVAL, INTERVAL * BURST, now).is_ok()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    certificate::{ByAge, Certificate, CertificateId, Expect, Filter, Month},
+    certificates::{ByAge, Certificate, CertificateId, Expect, Filter, Month},
     ids::DeviceId,
     time::Timestamp,
 };

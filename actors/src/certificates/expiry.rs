@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use metrics::gauge;
 use tokio::time::sleep;
 use umbel_core::{
-    certificate::{Certificate, Expect, Status, Within, expiring},
+    certificates::{Certificate, Expect, Status, Within, expiring},
     ids::ShardId,
     time::Tick,
 };

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::try_join_all;
 use umbel_core::{
-    certificate::{
+    certificates::{
         ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Kept, Month, Status, Within,
         keep,
     },

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    certificate::{ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month},
+    certificates::{ByAge, Certificate, CertificateId, Conflict, Expect, Filter, Month},
     ids::{DeviceId, NodeId, ShardId},
     time::Timestamp,
 };

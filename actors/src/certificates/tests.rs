@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use umbel_core::{
-    certificate::{
+    certificates::{
         BY_FIRST_CONNECT, ByAge, Certificate, CertificateId, Conflict, Expect, Filter,
         KEPT_AFTER_END, Month, Status,
     },

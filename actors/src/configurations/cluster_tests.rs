@@ -1,7 +1,7 @@
 //! Devices get their configuration from whoever owns them.
 
 use umbel_core::{
-    configuration::Held,
+    configurations::Held,
     ids::ShardId,
     shadow::{Origin, Reply, Request, Verb},
 };

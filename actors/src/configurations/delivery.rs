@@ -15,11 +15,12 @@ use tokio::{
 use tracing::debug;
 use umbel_core::{
     catalog::Resources,
-    configuration::{Held, Issued, Misfit, Plan, REMINDER, Step, Wanted, is_ordinary, step},
+    configurations::{Held, Issued, Misfit, Plan, REMINDER, Step, Wanted, is_ordinary, step},
     device::{Attributes, DeviceRecord},
     ids::{ClientId, DeviceId, ShardId},
+    rollouts::execution::Obsolete,
     shadow::{self, Origin, Reply, Request, ShadowKind},
-    site_sync::End,
+    sites::End,
 };
 
 use super::state::Standing;
@@ -204,12 +205,15 @@ impl Courier {
     async fn look_at(&mut self, shard: &Arc<Shard>, slot: &Arc<Slot>) {
         match self.judge(shard, slot) {
             Ok(Verdict::Stands(standing)) => shard.configured.note(slot.configured(), standing),
-            Ok(Verdict::Tell(device, request)) => {
+            Ok(Verdict::Tell(device, request, obsolete)) => {
                 shard.configured.note(slot.configured(), Standing::Waits);
                 self.take_turn().await;
                 let fleet = self.fleet.clone();
                 self.under_way.spawn(async move {
                     let told = fleet.ask_shadow(&device, request, None).await;
+                    if let (Ok(Reply::Accepted(_)), Some(obsolete)) = (&told, obsolete) {
+                        fleet.common.outbox.drop_obsolete(vec![obsolete]).await;
+                    }
                     (ClientId::from(device), told)
                 });
             },
@@ -237,7 +241,7 @@ impl Courier {
         };
         let carrier = ShadowKind::Named(name.clone());
         let party = shard.sites.party(record.attributes.site.as_deref());
-        if party.is_some_and(|party| party.end == End::Cloud) {
+        if party.as_ref().is_some_and(|party| party.end == End::Cloud) {
             // Its site brings it. Two who write one shadow would fight while their catalogs differ.
             let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
             return Ok(Verdict::Stands(match held.label() {
@@ -256,13 +260,17 @@ impl Courier {
         };
         let held = Held::of(&shard.rows().shadow(slot.id(), &carrier)?);
         let tell = |payload| {
+            // At a site, a queued delta may carry a version that the cloud has withdrawn.
+            let replaced = held.version.filter(|_| party.is_some());
+            let obsolete = replaced
+                .map(|version| Obsolete::deltas_before(&device, carrier.clone(), version + 1));
             let request = Request {
                 shadow: carrier,
                 verb: shadow::Verb::Update,
                 payload,
                 origin: Origin::Http,
             };
-            Verdict::Tell(device, request)
+            Verdict::Tell(device, request, obsolete)
         };
         // The owner before may have died between writing and telling.
         let may_be_untold =
@@ -377,7 +385,7 @@ enum Verdict {
     /// Nothing.
     Stands(Standing),
     /// Its shadow is to be updated.
-    Tell(DeviceId, Request),
+    Tell(DeviceId, Request, Option<Obsolete>),
     /// People have to see why it gets nothing.
     Amiss(Standing, String),
 }

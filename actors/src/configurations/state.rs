@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use umbel_core::{
     catalog::Resources,
-    configuration::{Plan, Terms},
+    configurations::{Plan, Terms},
     ids::{ClientId, Term},
 };
 

@@ -1,7 +1,7 @@
 //! What a device hears of its configuration with each heartbeat.
 
 use umbel_core::{
-    configuration::Held,
+    configurations::Held,
     ids::ClientId,
     shadow::{Document, Shadow, ShadowKind},
 };

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use umbel_core::{
-    catalog::{Name, Resource},
-    configuration::Held,
-    ids::ShadowName,
+    catalog::Resource,
+    configurations::Held,
+    ids::{Name, ShadowName},
     shadow::{ShadowKind, Verb},
     time::Timestamp,
 };

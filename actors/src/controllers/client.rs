@@ -8,7 +8,7 @@ use std::{
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use tokio::task::spawn_blocking;
 use umbel_core::{
-    controller::{
+    controllers::{
         Change, Edit, Fault, Group, Id, Import, Key, Missing, Plan, Planned, Record, Registration,
         Snapshot, Table, plan, sensor_device,
     },

@@ -17,9 +17,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    controller::{Frame, Missing, SensorTopic, Snapshot, Unknown, decode},
+    controllers::{Frame, Missing, SensorTopic, Snapshot, Unknown, decode},
     message::{Message, Qos},
-    stream::{DecodeError, F2_SENSORS, Spooled},
+    streams::{DecodeError, F2_SENSORS, Spooled},
 };
 
 use crate::{
@@ -176,8 +176,8 @@ impl Inner {
     }
 
     fn finish(&self, running: &RunningStream, one: Waiting, frame: Frame) {
-        if let Some(DecodeError::Metadata(unknown)) = &frame.decoded.error {
-            counter!(CONTROLLER_UNKNOWN, "what" => unknown.label()).increment(1);
+        if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
+            counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
         let spooled = self.pass_on(running, &one.message, frame.decoded, frame.ids.as_ref());
         self.frames.bytes.fetch_sub(one.bytes, Relaxed);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    controller::{Change, Group, Key, Record},
+    controllers::{Change, Group, Key, Record},
     ids::ShardId,
 };
 use umbel_storage::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    controller::{Change, Group, Id, Key, Record, Table},
+    controllers::{Change, Group, Id, Key, Record, Table},
     ids::{NodeId, ShardId},
 };
 
@@ -102,7 +102,7 @@ impl Rpc for ScanGroups {
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::controller::{Edit, Import, IssuedCertificate, Mac, Planned, Snapshot, plan};
+    use umbel_core::controllers::{Edit, Import, IssuedCertificate, Mac, Planned, Snapshot, plan};
     use umbel_storage::codec;
 
     use super::*;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    device::{DeviceRecord, Effect, EvictReason, Kind, Known, RecordChange},
-    execution::Activity,
+    device::{DeviceRecord, Effect, EvictReason, Kind, RecordChange},
+    query::Known,
+    rollouts::execution::Activity,
     shadow::{Shadow, ShadowKind},
     time::Timestamp,
 };

@@ -7,14 +7,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use umbel_core::{
-    configuration,
+    configurations,
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
-    execution::{Obsolete, ObsoleteKind},
     ids::{ClientId, DeviceId},
+    rollouts::execution::Obsolete,
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
-    site_sync::{Content, End, Item, content},
+    sites::{Content, End, Item, content},
     time::Timestamp,
-    topic::aws,
 };
 use umbel_storage::table::{Operation, Table, Write};
 
@@ -421,17 +420,9 @@ fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
     else {
         return None;
     };
-    let desired = |shadow| configuration::Held::of(shadow).desired;
-    let topic = aws::ShadowTopic {
-        device: device.clone(),
-        shadow: kind.clone(),
-        operation: aws::Operation::UpdateDelta,
-    };
-    (desired(current) != desired(next)).then(|| Obsolete {
-        device: device.clone().into(),
-        topic: topic.to_string(),
-        kind: ObsoleteKind::DeltaBefore(next.version()),
-    })
+    let desired = |shadow| configurations::Held::of(shadow).desired;
+    (desired(current) != desired(next))
+        .then(|| Obsolete::deltas_before(device, kind.clone(), next.version()))
 }
 
 fn has(content: Option<&Content>, path: &str) -> bool {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use umbel_core::{
-    event::{Event, EventId, FileId, Filter, MediaFile, Part, Place, Position},
-    ids::{DeviceId, ShardId},
+    events::{Event, FileId, Filter, MediaFile, Part, Place, Position},
+    ids::{DeviceId, EventId, ShardId},
     query::Query,
     time::Timestamp,
 };

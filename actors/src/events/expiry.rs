@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{event::Place, ids::DeviceId};
+use umbel_core::{events::Place, ids::DeviceId};
 use umbel_storage::table::Table;
 
 use super::{
@@ -49,7 +49,7 @@ async fn expire(shard: &Shard, keep: Retention) -> Result<bool, Refused> {
     let now = shard.common.clock.shared();
     let has_purged = purge_one(&mut writer).await?;
     let numbers = oldest(&writer.batch, Table::Event, EVENT, |batch, _, value| {
-        let event: umbel_core::event::Event = batch.decode(value)?;
+        let event: umbel_core::events::Event = batch.decode(value)?;
         Ok((now.since(event.received_at) >= keep.events).then_some(event.number))
     })?;
     let expired = numbers.len();

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use umbel_core::event::Event;
+use umbel_core::events::Event;
 
 use super::{
     queries,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use umbel_core::{
-    event::{Event, FileId, Filter, Place, Position},
+    events::{Event, FileId, Filter, Place, Position},
     ids::{DeviceId, ShardId},
     time::Timestamp,
 };

@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
     device::RecordWrite,
-    event::{Event, EventId, FileId, MediaFile, Place, Position, Usage},
-    ids::{ClientId, DeviceId, NodeId},
+    events::{Event, FileId, MediaFile, Place, Position, Usage},
+    ids::{ClientId, DeviceId, EventId, NodeId},
     time::Timestamp,
 };
 use umbel_storage::{

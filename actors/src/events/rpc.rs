@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    event::{Event, EventId, FileId, Filter, MediaFile, Outcome, Part, Place, Position},
-    ids::{DeviceId, NodeId, ShardId},
+    events::{Event, FileId, Filter, MediaFile, Outcome, Part, Place, Position},
+    ids::{DeviceId, EventId, NodeId, ShardId},
     time::Timestamp,
 };
 

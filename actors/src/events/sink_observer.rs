@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    event::{Event, STREAM},
+    events::{Event, STREAM},
     message::{Message, Qos},
-    stream::{self, Offer, Readings, Report, SinkPort},
+    streams::{self, Offer, Readings, Report, SinkPort},
 };
 
 use crate::ports::EventObserver;
@@ -28,7 +28,7 @@ impl EventObserver for ToSinks {
             at: after.time(),
             received_at: after.received_at,
             readings: Readings::default(),
-            event: Some(Box::new(stream::Event { kind, data })),
+            event: Some(Box::new(streams::Event { kind, data })),
         };
         // Nobody waits for the spool: the event itself is safe.
         drop(self.0.offer(Offer {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use umbel_core::{
-    event::{
-        Attachment, Confidence, EventId, FileId, Filter, Invalid, Limits, MediaFile, Outcome, Part,
-        PersonId, Place, Position,
+    events::{
+        Attachment, Confidence, FileId, Filter, Invalid, Limits, MediaFile, Outcome, Part, Place,
+        Position,
     },
-    ids::{NodeId, ShardId},
+    ids::{EventId, NodeId, PersonId, ShardId},
     query::Query,
     time::Timestamp,
 };

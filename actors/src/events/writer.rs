@@ -4,8 +4,8 @@ use metrics::counter;
 use umbel_core::{
     cluster::Release,
     device::Kind,
-    event::{self, Event, FileId, MediaFile, Outcome, Part, Usage},
-    ids::DeviceId,
+    events::{self, Event, FileId, MediaFile, Outcome, Part, Usage},
+    ids::{self, DeviceId},
     time::Timestamp,
 };
 use umbel_storage::table::Table;
@@ -121,8 +121,8 @@ impl<'a> Writer<'a> {
                 return Ok(Outcome::Rejected(full));
             }
         }
-        let number = event::next_number(batch.count(vec![LAST])?, now);
-        let after = match event::merge(before.as_ref(), part, device, (number, now)) {
+        let number = events::next_number(batch.count(vec![LAST])?, now);
+        let after = match events::merge(before.as_ref(), part, device, (number, now)) {
             Ok(Some(after)) => after,
             Ok(None) => return Ok(Outcome::Unchanged),
             Err(why) => return Ok(Outcome::Rejected(why)),
@@ -198,9 +198,9 @@ impl<'a> Writer<'a> {
 }
 
 /// Face-recognition boxes upload the clip of event `E` as an event `DEVICE_E` that names no person.
-fn event_of_clip(device: &DeviceId, part: &Part) -> Option<event::EventId> {
+fn event_of_clip(device: &DeviceId, part: &Part) -> Option<ids::EventId> {
     let id = part.id.as_str().strip_prefix(device.as_str())?;
-    let id = event::EventId::parse(id.strip_prefix('_')?).ok();
+    let id = ids::EventId::parse(id.strip_prefix('_')?).ok();
     id.filter(|_| part.person.is_none())
 }
 

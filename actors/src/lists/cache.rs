@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use ring::digest::{Context, SHA256};
-use umbel_core::list_sync::{Edit, ListId, Manifest};
+use umbel_core::lists::{Edit, ListId, Manifest};
 
 use super::rpc::Summary;
 

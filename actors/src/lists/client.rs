@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    list_sync::{Diff, ListId, Revision},
-    site_sync::Replica,
+    lists::{Diff, ListId, Revision},
+    sites::Replica,
     time::Timestamp,
 };
 

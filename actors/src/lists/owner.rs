@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::task::spawn_blocking;
-use umbel_core::list_sync::{Content, ListId};
+use umbel_core::lists::{Content, ListId};
 use umbel_storage::table::Write;
 
 use super::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    catalog::members,
-    list_sync::{ENTRIES_MAX, ENTRY_BYTES_MAX, check_id, check_name},
-    site_sync::{Content, Item, Replica, Terms, content, reconcile},
+    json::members,
+    lists::{ENTRIES_MAX, ENTRY_BYTES_MAX, check_id, check_name},
+    sites::{Content, Item, Replica, Terms, content, reconcile},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};

@@ -1,7 +1,7 @@
 //! The rows of lists: a head for each, a revision for each entry or tombstone, a body for each entry.
 
 use serde::{Serialize, de::DeserializeOwned};
-use umbel_core::list_sync::{Edit, Head, ListId};
+use umbel_core::lists::{Edit, Head, ListId};
 use umbel_storage::{
     codec,
     table::{Table, Write},

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::{NodeId, ShardId},
-    list_sync::{Content, Diff, ListId, Revision},
-    site_sync::Replica,
+    lists::{Content, Diff, ListId, Revision},
+    sites::Replica,
 };
 
 use super::owner;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt as _;
 use umbel_core::{
     ids::ShardId,
-    list_sync::{Content, Diff, ListId},
+    lists::{Content, Diff, ListId},
     shadow::StoredShadow,
 };
 use umbel_storage::{

@@ -6,14 +6,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 use umbel_core::{
     device::{self, Heartbeat, REGISTRATION},
-    event::{Outcome, Part},
-    execution::Request,
+    events::{Outcome, Part},
     ids::{DeviceId, SessionEpoch, ShadowName},
     json::{Json, Members},
     message::Message,
-    profile::{CONNECTED, Interpretation, Profile},
+    profiles::{CONNECTED, Interpretation, Profile},
+    rollouts::execution::Request,
     shadow::{self, Origin, ShadowKind},
-    stream::Failure,
+    streams::Failure,
 };
 
 use crate::{model::Refused, router::FleetRouter};
@@ -233,7 +233,7 @@ impl FleetRouter {
         let shadow::Reply::Accepted(body) = self.shadow_patiently(device, request).await? else {
             return Ok(Members::default());
         };
-        let document = umbel_core::catalog::members(&String::from_utf8_lossy(&body));
+        let document = umbel_core::json::members(&String::from_utf8_lossy(&body));
         let document = document.unwrap_or_default();
         let state = document.get("state").and_then(Json::members);
         let section = state.and_then(|state| state.get(section)?.members());

@@ -5,14 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 use umbel_core::{
-    catalog::Name,
-    execution::{
+    ids::{ClientId, DeviceId, Name},
+    json::{Json, Members},
+    profiles::{Profile, Published, RESTORE},
+    rollouts::execution::{
         COMMAND_RETENTION, Code, Command, Delivery, Execution, Invocation, Rejection, Request,
         Source,
     },
-    ids::{ClientId, DeviceId},
-    json::{Json, Members},
-    profile::{Profile, Published, RESTORE},
 };
 
 use super::apply::{Job, Speaker};

@@ -16,8 +16,8 @@ use tokio::task::AbortHandle;
 use umbel_core::{
     ids::{ClientId, DeviceId, SessionEpoch},
     message::Message,
-    profile::{Interpretation, Profile, Profiles, is_further_client},
-    stream::Author,
+    profiles::{Interpretation, Profile, Profiles, is_further_client},
+    streams::Author,
     time::Tick,
     topic::Filter,
 };

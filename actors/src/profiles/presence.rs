@@ -7,7 +7,7 @@ use umbel_core::{
     device::{Announcement, Presence},
     ids::ClientId,
     json::Json,
-    profile::{CONNECTED, Interpretation},
+    profiles::{CONNECTED, Interpretation},
 };
 
 use super::apply::{Job, Speaker};

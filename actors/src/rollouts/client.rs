@@ -3,10 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
-    execution::{Counts, Rejection, Reply, Request, SiteReport},
     ids::{ClientId, ShardId},
     message::Message,
-    rollout::{Observed, Rollout},
+    rollouts::{
+        Observed, Rollout,
+        execution::{Counts, Rejection, Reply, Request, SiteReport},
+    },
 };
 
 use super::{

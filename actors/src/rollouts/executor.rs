@@ -10,11 +10,14 @@ use tokio::{
 };
 use umbel_core::{
     device::Input,
-    execution::{
-        Applied, Batch, COMMAND_RETENTION, Changes, Context, Effect, Key, Reply, Tracker, jobs,
-    },
     ids::Term,
-    rollout::Rollouts,
+    rollouts::{
+        Rollouts,
+        execution::{
+            Applied, Batch, COMMAND_RETENTION, Changes, Context, Effect, Key, Reply, Tracker,
+        },
+        jobs,
+    },
     shadow::{self, Origin},
 };
 use umbel_storage::{ledger::Refusal, table::Write};

@@ -8,8 +8,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use umbel_core::{
-    execution::{Activity, Rejection, Reply, Request, RequestId},
     ids::ClientId,
+    rollouts::execution::{Activity, Rejection, Reply, Request, RequestId},
 };
 
 use super::site_index::SiteIndex;

@@ -1,7 +1,7 @@
 //! Executions of rollouts and commands at the owners of their devices.
 //!
 //! Each shard has one [`executor`], which decides all that has come since its last commit and commits it together: a rollout
-//! wakes no actor for a job or a command. Counts and lists are read from the [`rows`], past it. `umbel_core::execution` has
+//! wakes no actor for a job or a command. Counts and lists are read from the [`rows`], past it. `umbel_core::rollouts::execution` has
 //! every rule.
 
 pub(crate) mod client;
@@ -17,7 +17,7 @@ mod tests;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
-use umbel_core::rollout::Rollouts;
+use umbel_core::rollouts::Rollouts;
 
 use crate::fleet::LocalFleet;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use umbel_core::execution::{Execution, Key, Store as _};
+use umbel_core::rollouts::execution::{Execution, Key, Store as _};
 
 use super::{
     rows,

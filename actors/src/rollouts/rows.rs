@@ -10,13 +10,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
-    certificate::CertificateId,
+    certificates::CertificateId,
     device::{DeviceRecord, Kind},
-    execution::{Changes, Execution, Key, Progress, Source, Status, Store, Tracker, Unreadable},
     ids::{ClientId, ShardId},
     query::Query,
+    rollouts::execution::{
+        Changes, Execution, Key, Progress, Source, Status, Store, Tracker, Unreadable,
+    },
     shadow::{Shadow, ShadowKind},
-    site_sync::{End, Item},
+    sites::{End, Item},
 };
 use umbel_storage::{
     codec,
@@ -193,7 +195,7 @@ impl Store for Shard {
         Ok(self.rows().shadow(device, kind)?)
     }
 
-    fn profile(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::profile::Profile>> {
+    fn profile(&self, record: &DeviceRecord) -> Option<Arc<umbel_core::profiles::Profile>> {
         self.common.profiles.load().of(&record.attributes).cloned()
     }
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    catalog::Name,
-    execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
-    ids::{ClientId, NodeId, ShardId},
+    ids::{ClientId, Name, NodeId, ShardId},
     query::Query,
+    rollouts::execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
 };
 
 use super::{inbox::Work, queries};

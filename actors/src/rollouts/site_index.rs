@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use umbel_core::{
-    execution::{Changes, Execution, Key},
     ids::ClientId,
+    rollouts::execution::{Changes, Execution, Key},
 };
 
 use super::rpc::SiteListing;

@@ -3,13 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use umbel_core::{
-    catalog::{Catalog, Name},
-    execution::{
-        self, Changes, Code, Delivery, Execution, Invocation, Key, Progress, Response, Source,
-        Status, StepTimer, Task, Update,
+    catalog::Catalog,
+    ids::{Name, ShardId},
+    rollouts::{
+        Cancel, Order,
+        execution::{
+            self, Changes, Code, Delivery, Execution, Invocation, Key, Progress, Response, Source,
+            Status, StepTimer, Task, Update,
+        },
     },
-    ids::ShardId,
-    rollout::{Cancel, Order},
     time::Timestamp,
 };
 use umbel_storage::{ledger::Refusal, table::Operation};
@@ -249,7 +251,7 @@ fn messages_about_executions_keep_their_bytes() {
 
 #[test]
 fn an_answer_through_a_profile_keeps_its_bytes() {
-    let answer = umbel_core::profile::Answer {
+    let answer = umbel_core::profiles::Answer {
         keys: vec!["k".to_owned()],
         failure: Some("f".to_owned()),
         payload: "p".to_owned(),

@@ -21,7 +21,7 @@ use tokio::{sync::Notify, time::Instant};
 use umbel_core::{
     device::{Connect, Disconnect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
-    stream::SinkPort,
+    streams::SinkPort,
 };
 use umbel_storage::nodes::Nodes;
 

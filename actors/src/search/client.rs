@@ -4,6 +4,7 @@
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
     index::{DeviceMap, MapView, Sort, SortKey, Tally},
+    query::Field,
 };
 
 use super::{
@@ -185,7 +186,7 @@ impl FleetRouter {
     }
 
     /// How many devices a filter takes, and how many of them have each value of a field if one is named; and the shards that
-    /// nobody could read. A name that [`Tally::field`] refuses is refused.
+    /// nobody could read. A name that [`Field::parse_grouping`] refuses is refused.
     pub async fn tally(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
         if !self.0.supports::<Box<CountDevices>>() {
             return self.tally_by_pages(filter, by).await;
@@ -208,7 +209,7 @@ impl FleetRouter {
 
     /// A node of 0.1 lists devices and does not count them.
     async fn tally_by_pages(&self, filter: Filter, by: Option<String>) -> Result<Counted, Refused> {
-        let by = by.map(|name| Tally::field(&name)).transpose();
+        let by = by.map(|name| Field::parse_grouping(&name)).transpose();
         let by = by.map_err(|_unknown| Refused::Unavailable)?;
         let mut tally = Tally::default();
         let mut after = None;

@@ -33,7 +33,7 @@ impl LocalFleet {
     ) -> Result<Tally, Refused> {
         let shards = self.owned(shards)?;
         // Only a node that is newer knows fields that this one does not: it asks again when all are.
-        let by = by.map(|name| Tally::field(&name)).transpose();
+        let by = by.map(|name| Field::parse_grouping(&name)).transpose();
         let by = by.map_err(|_unknown| Refused::Unavailable)?;
         let read = move || {
             let mut total = Tally::default();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    device::Known,
     index::{DeviceMap, MapView},
+    query::Known,
 };
 
 use super::query;

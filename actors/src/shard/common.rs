@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
-    profile::Profiles,
-    rollout::Rollouts,
-    stream::HistoryPort,
+    profiles::Profiles,
+    rollouts::Rollouts,
+    streams::HistoryPort,
     time::Tick,
 };
 use umbel_storage::{ledger::Ledger, nodes::Nodes};

@@ -7,7 +7,7 @@ use tokio::{task::spawn_blocking, time::timeout};
 use umbel_core::{
     ids::{DeviceId, Term},
     query::{Field, Value},
-    site_sync::{End, Item},
+    sites::{End, Item},
 };
 use umbel_storage::table::{Table, Write};
 

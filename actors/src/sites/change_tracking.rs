@@ -4,7 +4,7 @@ use umbel_core::{
     device::{DeviceRecord, Kind, Presence, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Shadow, ShadowKind},
-    site_sync::{End, Item, content},
+    sites::{End, Item, content},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use umbel_core::{
-    certificate::{Certificate, Status},
+    certificates::{Certificate, Status},
     ids::DeviceId,
-    list_sync::ListId,
-    site_sync::{Backlog, Conflict, Content, End, Item, Link, Replica, content},
+    lists::ListId,
+    sites::{Backlog, Conflict, Content, End, Item, Link, Replica, content},
 };
 
 use super::{

@@ -1,7 +1,7 @@
 //! What an end can hold of each kind of item.
 
 use umbel_core::{
-    site_sync::{Content, End, Item, Reconciled, Replica, Terms, content, reconcile},
+    sites::{Content, End, Item, Reconciled, Replica, Terms, content, reconcile},
     time::Timestamp,
 };
 

@@ -3,7 +3,7 @@
 //! A shard that follows a site ([`state`]) writes, in the commit of each change to one of its items, the item's replica and one entry
 //! of the site's outbox, in the place of the item's entry before ([`change_tracking`]). An entry goes when the other end has acknowledged it,
 //! so there is no cursor, and the outbox is what is still to be sent ([`bulk`]). What comes in goes through the device's actor
-//! (`device/sync.rs`) or the lock of the lists (`lists/replication.rs`). The rules are [`umbel_core::site_sync`].
+//! (`device/sync.rs`) or the lock of the lists (`lists/replication.rs`). The rules are [`umbel_core::sites`].
 
 mod bulk;
 pub(crate) mod change_tracking;

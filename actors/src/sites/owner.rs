@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::try_join_all;
 use umbel_core::{
     ids::ShardId,
-    site_sync::{Content, Link},
+    sites::{Content, Link},
 };
 use umbel_storage::table::{Table, Write};
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
-    site_sync::{Backlog, Conflict, Item},
+    sites::{Backlog, Conflict, Item},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_core::{
     ids::DeviceId,
-    site_sync::{Clash, Conflict, Content, Item, Replica},
+    sites::{Clash, Conflict, Content, Item, Replica},
     time::Timestamp,
 };
 use umbel_storage::{

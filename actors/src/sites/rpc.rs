@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
-    site_sync::{Backlog, Conflict, Content, End, Item, Link, Replica},
+    sites::{Backlog, Conflict, Content, End, Item, Link, Replica},
 };
 
 use super::{

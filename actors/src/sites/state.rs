@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use umbel_core::site_sync::End;
+use umbel_core::sites::End;
 
 use super::rpc::Party;
 use crate::shard::writer::ShardWriter;

@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 use umbel_core::{
-    certificate::CertificateId,
+    certificates::CertificateId,
     ids::ShardId,
     shadow::ShadowKind,
-    site_sync::{
+    sites::{
         Backlog, Clash, Cloud, Conflict, End, Invitation, Item, Link, Replica, Role, Side, Why,
         content,
     },

@@ -6,10 +6,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::join_all;
 use metrics::counter;
 use umbel_core::{
-    controller::SensorTopic,
+    controllers::SensorTopic,
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
-    stream::{
+    streams::{
         Author, Decoded, F2_SENSORS, Latest, Offer, RowIds, SinkPort, Spooled, Status, basic_ingest,
     },
 };

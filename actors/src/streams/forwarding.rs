@@ -22,7 +22,7 @@ use tokio::{
 };
 use umbel_core::{
     ids::{NodeId, ShardId},
-    stream::Report,
+    streams::Report,
 };
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
 
 use umbel_core::{
     ids::{DeviceId, NodeId},
-    stream::{Latest, LatestValues, Layouts, Report},
+    streams::{Latest, LatestValues, Layouts, Report},
     time::Timestamp,
 };
 
@@ -176,7 +176,7 @@ impl LatestTable {
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::stream::Readings;
+    use umbel_core::streams::Readings;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::{
     device::Admission,
     ids::{ClientId, DeviceId},
-    stream::{HistoryPort, Latest, LatestValues, Report, Stream},
+    streams::{HistoryPort, Latest, LatestValues, Report, Stream},
 };
 
 use super::{
@@ -22,7 +22,7 @@ impl LocalFleet {
     }
 
     /// The profiles in force.
-    pub fn profiles(&self) -> Arc<umbel_core::profile::Profiles> {
+    pub fn profiles(&self) -> Arc<umbel_core::profiles::Profiles> {
         self.common.profiles.load_full()
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use umbel_core::{
     catalog::Catalog,
     message::Message,
-    stream::{Decoded, Failure, METRICS_MAX, Report, Status, Stream},
+    streams::{Decoded, Failure, METRICS_MAX, Report, Status, Stream},
     time::Timestamp,
 };
 

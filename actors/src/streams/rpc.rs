@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
-    stream::{Latest, Report, Status},
+    streams::{Latest, Report, Status},
 };
 
 use crate::{

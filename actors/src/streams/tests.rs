@@ -9,7 +9,7 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     message::{Message, Qos},
     query::Query,
-    stream::{Author, Event, Failure, HistoryPort, Latest, Readings, Report, Status, TELEMETRY},
+    streams::{Author, Event, Failure, HistoryPort, Latest, Readings, Report, Status, TELEMETRY},
     time::Timestamp,
 };
 

@@ -1,11 +1,11 @@
 //! What nodes say about maps keeps its bytes.
 
 use umbel_core::{
-    device::{DeviceRecord, Kind, Known, Presence},
+    device::{DeviceRecord, Kind, Presence},
     geo::Position,
     ids::{DeviceId, ShardId},
     index::{DeviceMap, MapView},
-    query::Query,
+    query::{Known, Query},
     time::Timestamp,
 };
 

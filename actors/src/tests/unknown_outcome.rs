@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use umbel_core::{
-    certificate::{Certificate, CertificateId, Expect, Status},
-    controller::{Change, Key, Record},
+    certificates::{Certificate, CertificateId, Expect, Status},
+    controllers::{Change, Key, Record},
     ids::{NodeId, ShardId, Term},
 };
 use umbel_storage::{

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use umbel_core::{
-    controller::{Key, Table},
+    controllers::{Key, Table},
     device::{DeviceRecord, Kind},
-    execution::Progress,
     ids::ShardId,
-    site_sync::End,
+    rollouts::execution::Progress,
+    sites::End,
     time::Timestamp,
 };
 

@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use time::OffsetDateTime;
 use umbel_core::{
-    certificate,
+    certificates,
     cluster::{Authority, ClusterId, Secret},
     ids::NodeId,
     time::Timestamp,
@@ -114,7 +114,7 @@ pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateEr
     };
     let validity = parsed.validity();
     let (begin, end) = (&validity.not_before, &validity.not_after);
-    Ok(certificate::renewal_due(
+    Ok(certificates::renewal_due(
         time(begin.timestamp()),
         time(end.timestamp()),
     ))

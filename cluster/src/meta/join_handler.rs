@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use umbel_core::{
     cluster::{Command, Outcome, Rejected},
     ids::NodeId,
+    token_bucket::TokenBucket,
 };
 
 use super::{
@@ -22,9 +23,9 @@ use super::{
 use crate::{link::BoxFuture, metrics::JOINS, wire};
 
 /// Newcomers answered at once; each costs the meta leader a decision, and there is no certificate to blame.
-const BURST: f64 = 10.0;
-/// Newcomers answered per second after that.
-const PER_SECOND: f64 = 2.0;
+const BURST: u32 = 10;
+/// Interval between join requests after a burst.
+const INTERVAL: Duration = Duration::from_millis(500);
 /// How long this node waits to see in its own map whom the leader let in.
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 
@@ -51,10 +52,13 @@ impl Meta {
     /// Where newcomers ask this node.
     pub fn join_desk(&self) -> JoinDesk {
         let inner = Arc::downgrade(&self.inner);
-        let budget = Arc::new(Mutex::new(Budget::full()));
+        let budget = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
         Arc::new(move |from, body| {
             let inner = Weak::clone(&inner);
-            let allowed = budget.lock().take();
+            let allowed = budget
+                .lock()
+                .try_take(INTERVAL, INTERVAL * BURST, Instant::now())
+                .is_ok();
             Box::pin(async move {
                 if !allowed {
                     counter!(JOINS, "outcome" => "limited").increment(1);
@@ -109,32 +113,5 @@ impl Inner {
             Ok(None) => Err("this node's cluster map is out of date: try again".to_owned()),
             Err(error) => Err(error.to_string()),
         }
-    }
-}
-
-/// How many more newcomers may be answered.
-struct Budget {
-    left: f64,
-    at: Instant,
-}
-
-impl Budget {
-    fn full() -> Self {
-        Self {
-            left: BURST,
-            at: Instant::now(),
-        }
-    }
-
-    fn take(&mut self) -> bool {
-        let now = Instant::now();
-        let earned = now.duration_since(self.at).as_secs_f64() * PER_SECOND;
-        self.at = now;
-        self.left = (self.left + earned).min(BURST);
-        let allowed = self.left >= 1.0;
-        if allowed {
-            self.left -= 1.0;
-        }
-        allowed
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     resource::{Fault, Kind, Resource, Spec, Use},
 };
 
-pub use super::template_versions::{VERSIONS_MAX, Versions};
+use super::template_versions::{VERSIONS_MAX, Versions};
 
 /// The parameter that names the certificate of the device.
 const CERTIFICATE_ID: &str = "AWS::IoT::Certificate::Id";

@@ -8,7 +8,7 @@ use super::{
     execution_record::{Execution, Task},
 };
 use crate::{
-    ids::{ClientId, Name},
+    ids::{ClientId, DeviceId, Name},
     message::Message,
     topic::{
         ShadowKind,
@@ -39,6 +39,20 @@ pub enum ObsoleteKind {
 }
 
 impl Obsolete {
+    /// Selects the deltas of a shadow that are older than `version`.
+    pub fn deltas_before(device: &DeviceId, shadow: ShadowKind, version: u64) -> Self {
+        let topic = ShadowTopic {
+            device: device.clone(),
+            shadow,
+            operation: Operation::UpdateDelta,
+        };
+        Self {
+            device: device.clone().into(),
+            topic: topic.to_string(),
+            kind: ObsoleteKind::DeltaBefore(version),
+        }
+    }
+
     /// Whether the message is obsolete. A message that a client published never is.
     pub fn matches(&self, message: &Message) -> bool {
         if message.publisher.is_some() || message.topic != self.topic {
@@ -97,12 +111,8 @@ impl Batch<'_> {
     ) -> Read<Option<(String, ObsoleteKind)>> {
         let version = self.context.store.shadow(device, &shadow)?.version();
         Ok(device.as_device().map(|device| {
-            let topic = ShadowTopic {
-                device,
-                shadow,
-                operation: Operation::UpdateDelta,
-            };
-            (topic.to_string(), ObsoleteKind::DeltaBefore(version))
+            let Obsolete { topic, kind, .. } = Obsolete::deltas_before(&device, shadow, version);
+            (topic, kind)
         }))
     }
 }

@@ -21,10 +21,10 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 use umbel_core::{
-    catalog::{Catalog, Name},
-    ids::ClientId,
+    catalog::Catalog,
+    ids::{ClientId, Name},
     message::{Message, Qos},
-    stream::{Author, TELEMETRY},
+    streams::{Author, TELEMETRY},
     time::Timestamp,
 };
 use umbel_testbed::{Launcher, alone, http, usage};

@@ -79,7 +79,7 @@ impl Activity for Restless {
                 }
             },
             Reason::Storm(_) => {
-                let pause = backoff::pause(0, rand::rng().random());
+                let pause = backoff::jittered_delay(0);
                 let since = std::mem::replace(due, NEVER);
                 let at = turn.now + pause.as_micros() as Micros;
                 Leave::Back { since, at }

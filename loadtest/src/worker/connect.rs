@@ -223,7 +223,7 @@ impl Clients {
         self.stats.count(what);
         self.stats.fail(error);
         let this = self.of(client);
-        let pause = backoff::pause(this.failures, rand::rng().random());
+        let pause = backoff::jittered_delay(this.failures);
         this.at = now + pause.as_micros() as Micros;
         this.failures += 1;
     }

@@ -21,7 +21,7 @@ use std::{
 
 use rusqlite::{Connection, params};
 use rustix::time::{ClockId, clock_gettime};
-use umbel_core::{stream::Readings, time::Timestamp};
+use umbel_core::{streams::Readings, time::Timestamp};
 use umbel_history::{Config, Environment, History, Query, Target, TimeRange};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;

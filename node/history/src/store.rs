@@ -10,7 +10,7 @@ use std::{
 
 use metrics::counter;
 use parking_lot::{Condvar, Mutex, RwLock};
-use umbel_core::{stream::Readings, time::Timestamp};
+use umbel_core::{streams::Readings, time::Timestamp};
 
 use crate::{
     codec::{batch::Batch, column::Number},

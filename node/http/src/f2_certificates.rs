@@ -12,7 +12,7 @@ use axum::{
 };
 use bytes::Bytes;
 use serde_json::{Value, json};
-use umbel_core::{controller::Mac, text};
+use umbel_core::{controllers::Mac, text};
 use umbel_services::provisioning::{F2Issuer, enrolment::Declined};
 
 use crate::{

@@ -10,7 +10,7 @@ use axum::{
 };
 use serde::Serialize;
 use umbel_actors::{EditError, Refused};
-use umbel_core::{access::Escalation, provisioning::Refusal};
+use umbel_core::{escalation::Escalation, provisioning::Refusal};
 use umbel_media::MediaError;
 use umbel_services::{
     certificates::Unsigned, error::ServiceError, provisioning::enrolment::Declined,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use thiserror::Error;
-use umbel_core::camera::{BadName, Entry};
+use umbel_core::cameras::{BadName, Entry};
 use zip::ZipArchive;
 
 use crate::{MediaError, Upload};

@@ -13,7 +13,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
-use umbel_core::event::FileId;
+use umbel_core::events::FileId;
 use umbel_web::{Answer, Bounds, Web};
 
 use crate::{MediaError, folder::hour_of, metrics::BUCKET_FAILURES};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use umbel_core::{
-    event::{FileId, MediaFile, Place},
+    events::{FileId, MediaFile, Place},
     ids::{NodeId, ShardId},
     time::Timestamp,
 };

@@ -15,7 +15,7 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::Instant};
 use umbel_core::{
-    event::{FileId, MediaFile, Place},
+    events::{FileId, MediaFile, Place},
     ids::{DeviceId, NodeId, ShardId},
     time::Timestamp,
 };

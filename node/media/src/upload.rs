@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use metrics::counter;
 use tokio::time::Instant;
-use umbel_core::event::{Attachment, FileId, Place};
+use umbel_core::events::{Attachment, FileId, Place};
 
 use crate::{Media, MediaError, Pending, folder::cost, metrics::STORED, store::blocking};
 

@@ -6,9 +6,8 @@ use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::Name,
     device::Kind,
-    ids::{ClientId, DeviceId},
+    ids::{ClientId, DeviceId, Name},
     policy::Compiled,
     time::Timestamp,
 };

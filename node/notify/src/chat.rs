@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Map, Value, json};
-use umbel_core::alert::{Channel, Destination, Failure};
+use umbel_core::alerts::{Channel, Destination, Failure};
 use umbel_web::Web;
 
 use crate::{http, metrics, telegram};

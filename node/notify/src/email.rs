@@ -20,7 +20,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Duration, timeout},
 };
-use umbel_core::alert::{Failure, Smtp, SmtpTls};
+use umbel_core::alerts::{Failure, Smtp, SmtpTls};
 
 use crate::text::Text;
 

@@ -9,7 +9,7 @@ use hyper::{
     header::{CONTENT_TYPE, USER_AGENT},
 };
 use tokio::task::spawn_blocking;
-use umbel_core::alert::{Endpoint, Failure};
+use umbel_core::alerts::{Endpoint, Failure};
 use umbel_web::{Answer, Bounds, Web};
 
 pub(crate) const JSON: &str = "application/json";

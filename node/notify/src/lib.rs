@@ -1,7 +1,7 @@
 //! Notifications on their way to webhooks, Telegram, Slack, e-mail and MQTT topics. Internal to Umbel.
 //!
 //! [`Notifier::send`] makes one attempt, bounded in time, and says whether another is worth it. Deliberately absent: who is
-//! told what and when, queues and retries. Those are decided by `umbel_core::alert`, and stored before anything comes here.
+//! told what and when, queues and retries. Those are decided by `umbel_core::alerts`, and stored before anything comes here.
 
 mod chat;
 mod email;

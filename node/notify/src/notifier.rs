@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::time::timeout;
 use umbel_core::{
-    alert::{Channel, Destination, Failure, Notification},
+    alerts::{Channel, Destination, Failure, Notification},
     message::{Message, Qos},
     time::Timestamp,
 };

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    alert::{Alert, Event, Notification},
+    alerts::{Alert, Event, Notification},
     time::Timestamp,
 };
 

@@ -1,7 +1,7 @@
 //! An incoming webhook of Slack.
 
 use serde_json::json;
-use umbel_core::alert::{Endpoint, Failure};
+use umbel_core::alerts::{Endpoint, Failure};
 
 use crate::{
     http,

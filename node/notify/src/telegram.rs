@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
-use umbel_core::alert::{Endpoint, Failure};
+use umbel_core::alerts::{Endpoint, Failure};
 use umbel_web::Answer;
 
 use crate::{

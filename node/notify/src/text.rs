@@ -1,6 +1,6 @@
 //! A notification as people read it, before any format: all of it is plain text, which each format has to escape.
 
-use umbel_core::alert::{Alert, Event, Notification};
+use umbel_core::alerts::{Alert, Event, Notification};
 
 /// Alerts that a message tells one by one.
 const ALERTS_MAX: usize = 10;

@@ -1,7 +1,7 @@
 //! Our JSON to any server, with the headers of Standard Webhooks.
 
 use umbel_core::{
-    alert::{Endpoint, Failure},
+    alerts::{Endpoint, Failure},
     time::Timestamp,
 };
 use umbel_web::webhook::SigningKey;

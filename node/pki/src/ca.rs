@@ -10,7 +10,7 @@ use std::{
 use rcgen::{KeyPair, PublicKeyData as _, SanType};
 use rustls_pki_types::DnsName;
 use thiserror::Error;
-use umbel_core::{certificate::KeyKind, ids::DeviceId, time::Timestamp};
+use umbel_core::{certificates::KeyKind, ids::DeviceId, time::Timestamp};
 
 use crate::{
     csr::SigningRequest,

@@ -1,10 +1,11 @@
 //! Validation of credentials in catalog resources. The catalog's own rules see no secrets and parse no certificates.
 
 use umbel_core::{
-    catalog::{Fault, Kind, Name, Rejected, SHOWN},
+    catalog::{Fault, Kind, Rejected, SHOWN},
+    ids::Name,
     json::{Json, Members},
-    people::password,
     time::Timestamp,
+    users::password,
 };
 
 use crate::{

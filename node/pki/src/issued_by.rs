@@ -1,7 +1,7 @@
 //! What a certificate is called, and who signed it.
 
 use rustls_pki_types::CertificateDer;
-use umbel_core::certificate::CertificateId;
+use umbel_core::certificates::CertificateId;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 /// The name of a certificate: SHA-256 of its DER.

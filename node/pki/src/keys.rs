@@ -2,7 +2,7 @@
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384};
 use rustls_pki_types::{PrivateKeyDer, pem::PemObject as _};
-use umbel_core::certificate::KeyKind;
+use umbel_core::certificates::KeyKind;
 use yasna::{construct_der, models::ObjectIdentifier};
 
 use crate::rsa_key;

@@ -1,7 +1,7 @@
 //! Keys that are made for somebody else: a device that has none, or a server.
 
 use rcgen::{KeyPair, PublicKeyData as _, SubjectPublicKeyInfo};
-use umbel_core::certificate::KeyKind;
+use umbel_core::certificates::KeyKind;
 
 use crate::{csr::SigningRequest, keys, signer::SignerError};
 

@@ -14,7 +14,7 @@ use rcgen::{
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 use thiserror::Error;
 use time::OffsetDateTime;
-use umbel_core::{certificate::KeyKind, ids::DeviceId, time::Timestamp};
+use umbel_core::{certificates::KeyKind, ids::DeviceId, time::Timestamp};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use crate::{

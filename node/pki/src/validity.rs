@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
-use umbel_core::{certificate::renewal_due, time::Timestamp};
+use umbel_core::{certificates::renewal_due, time::Timestamp};
 use x509_parser::{
     certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer,
     x509::SubjectPublicKeyInfo,

@@ -10,7 +10,7 @@ use umbel_actors::{
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Catalog, Change, Decision, Fault, Rejected, decide},
-    configuration::{Plan, Terms, resources},
+    configurations::{Plan, Terms, resources},
     time::Timestamp,
 };
 

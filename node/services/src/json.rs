@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 use umbel_core::{
-    catalog::{Resource, members},
-    json::Members,
+    catalog::Resource,
+    json::{Members, members},
 };
 
 /// The members of two objects.

@@ -7,8 +7,9 @@ use futures_util::future::BoxFuture;
 use rustls::ClientConfig;
 use tokio::{task::spawn_blocking, time::Instant};
 use umbel_core::{
-    catalog::{Fault, Name, sealed::is_plain},
-    sink::{Sink, Target, Tls},
+    catalog::{Fault, sealed::is_plain},
+    ids::Name,
+    sinks::{Sink, Target, Tls},
 };
 use umbel_web::{client_config, webhook::SigningKey};
 

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    catalog::Name,
-    sink::Target,
+    ids::Name,
+    sinks::Target,
     time::Timestamp,
     topic::mix,
 };

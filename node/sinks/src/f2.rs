@@ -3,10 +3,10 @@
 use std::ops::Bound;
 
 use umbel_core::{
-    controller::Mac,
+    controllers::Mac,
     message::Message,
-    sink::NumericIds,
-    stream::{Report, RowIds},
+    sinks::NumericIds,
+    streams::{Report, RowIds},
     time::Timestamp,
 };
 

@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use umbel_core::{json::write_string, message::Message, stream::Report, time::Timestamp};
+use umbel_core::{json::write_string, message::Message, streams::Report, time::Timestamp};
 
 use crate::record::{Body, Id, Record};
 
@@ -188,7 +188,7 @@ mod tests {
         ] {
             let mut report = report("d", &[]);
             let (kind, data) = ("k".to_owned(), data.to_owned());
-            report.event = Some(Box::new(umbel_core::stream::Event { kind, data }));
+            report.event = Some(Box::new(umbel_core::streams::Event { kind, data }));
             let read: Value = umbel(&record(Body::Report(report, "t".to_owned())))
                 .parse()
                 .unwrap();

@@ -1,7 +1,12 @@
 //! What sinks need of the node that runs them.
 
 use futures_util::future::BoxFuture;
-use umbel_core::{catalog::Name, ids::NodeId, message::Message, sink::Sink, time::Timestamp};
+use umbel_core::{
+    ids::{Name, NodeId},
+    message::Message,
+    sinks::Sink,
+    time::Timestamp,
+};
 
 /// The node.
 pub trait Host: Send + Sync + 'static {

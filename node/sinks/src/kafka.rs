@@ -16,7 +16,7 @@ use rdkafka::{
     producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _},
 };
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::sleep};
-use umbel_core::sink::{Format, Kafka, Tls};
+use umbel_core::sinks::{Format, Kafka, Tls};
 
 use crate::{
     classify::Verdict,
@@ -440,7 +440,7 @@ mod tests {
     use tokio::time::Instant;
     use umbel_core::{
         message::{Message, Qos},
-        sink::{Address, NumericIds},
+        sinks::{Address, NumericIds},
         time::Timestamp,
     };
 

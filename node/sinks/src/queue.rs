@@ -13,7 +13,7 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use umbel_core::sink::{SpoolLimits, WhenFull};
+use umbel_core::sinks::{SpoolLimits, WhenFull};
 
 use crate::{
     host::{Host, Room},

@@ -6,7 +6,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use umbel_core::{
     ids::{ClientId, DeviceId},
     message::{Message, Properties, Qos},
-    stream::{Event, Readings, Report, RowIds},
+    streams::{Event, Readings, Report, RowIds},
     time::Timestamp,
     topic::device_scope,
 };

@@ -21,10 +21,10 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
-    catalog::Name,
+    ids::Name,
     message::Message,
-    sink::{DeadLetter, Sink, State, Status, Target},
-    stream::{Offer, SinkPort, Spooled},
+    sinks::{DeadLetter, Sink, State, Status, Target},
+    streams::{Offer, SinkPort, Spooled},
 };
 
 use crate::{

@@ -6,8 +6,8 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use strum::IntoEnumIterator as _;
 use umbel_core::{
-    catalog::Name,
-    sink::{LastError, State, Status},
+    ids::Name,
+    sinks::{LastError, State, Status},
     time::Timestamp,
 };
 

@@ -15,7 +15,7 @@ use hyper::{
 };
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
-use umbel_core::sink::Webhook;
+use umbel_core::sinks::Webhook;
 use umbel_web::{Answer, Bounds, Web, webhook::SigningKey};
 
 use crate::{

@@ -8,7 +8,7 @@ use umbel_actors::{
     tasks::TaskHandle,
 };
 use umbel_cluster::meta::Source;
-use umbel_core::stream::SinkPort;
+use umbel_core::streams::SinkPort;
 use umbel_mqtt::broker::{self, Broker};
 use umbel_services::{
     events::LocalMedia, history::LocalHistory, identity::AccessControl, sinks::SinkRunner, streams,

@@ -1,6 +1,6 @@
 //! Derives the settings of each component from the configuration.
 
-use umbel_core::{configuration::Terms, device, ids::NodeId};
+use umbel_core::{configurations::Terms, device, ids::NodeId};
 use umbel_mqtt::broker;
 use umbel_services::{
     ServiceSettings,

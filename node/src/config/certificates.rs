@@ -14,10 +14,6 @@ use super::{ConfigError, raw, resolve::wrong};
 
 /// See `[tls]`.
 #[derive(Clone, Debug)]
-#[expect(
-    missing_docs,
-    reason = "the keys are documented where they are written: raw.rs"
-)]
 pub struct Tls {
     pub ca: PathBuf,
     pub certificate: PathBuf,
@@ -26,10 +22,6 @@ pub struct Tls {
 
 /// A server's certificate chain and its key.
 #[derive(Clone, Debug)]
-#[expect(
-    missing_docs,
-    reason = "the keys are documented where they are written: raw.rs"
-)]
 pub struct Pair {
     pub certificate: PathBuf,
     pub key: PathBuf,

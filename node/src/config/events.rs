@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use umbel_core::event::Limits;
+use umbel_core::events::Limits;
 use umbel_media::Bucket;
 
 use super::{

@@ -11,10 +11,6 @@ use super::{
 
 /// See `[mqtt]`.
 #[derive(Clone, Debug)]
-#[expect(
-    missing_docs,
-    reason = "the keys are documented where they are written: raw.rs"
-)]
 pub struct Mqtt {
     pub max_packet_size: u32,
     pub max_connect_size: u32,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use hyper::Uri;
 use rustls::RootCertStore;
-use umbel_core::{catalog::Name, text};
+use umbel_core::{ids::Name, text};
 use umbel_services::users::{OidcSettings, Secret};
 use umbel_web::is_private;
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use umbel_core::{
-    catalog::Name,
+    ids::Name,
     policy::{Policy, Subject},
     text,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hyper::Uri;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 use umbel_services::provisioning::HookSettings;
 use umbel_web::is_private;
 

@@ -1,7 +1,7 @@
 //! `[quotas]`: the share of each shared resource that one device or caller can use.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{event, quota::Quota};
+use umbel_core::{events, quota::Quota};
 use umbel_http::limits;
 
 use super::{
@@ -39,7 +39,7 @@ section!(
         /// Named shadows of one device.
         named_shadows_per_device: usize = umbel_actors::Config::default().named_shadows_max,
         /// Size of the stored events of one device, without the content of attachments.
-        event_bytes_per_device: Size = Size(event::Limits::default().bytes_per_device),
+        event_bytes_per_device: Size = Size(events::Limits::default().bytes_per_device),
         /// Size of the events that one device sends over HTTP in a minute, without the content of attachments.
         event_bytes_per_device_per_minute: Size = Size(http().event_bytes_per_minute.into()),
         /// Size of the stored attachments of one device. Default: a quarter of `media.max_size`.
@@ -90,10 +90,10 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
 }
 
 /// The limits on stored events, with the quotas of this section.
-pub(super) fn event_limits(raw: &Raw) -> Result<event::Limits, ConfigError> {
+pub(super) fn event_limits(raw: &Raw) -> Result<events::Limits, ConfigError> {
     let media = raw.quotas.media_bytes_per_device;
     let media = media.map_or_else(|| default_share(raw.media.max_size.0), |size| size.0);
-    Ok(event::Limits {
+    Ok(events::Limits {
         per_device: raw.events.max_per_device,
         per_shard: raw.events.max_per_shard,
         bytes_per_device: checked(Quota::EventBytes, raw.quotas.event_bytes_per_device.0)?,

@@ -1,9 +1,5 @@
 //! The configuration as the node uses it. `resolve` makes it of what was written; the meaning of each key stands there,
 //! in `raw.rs`.
-#![expect(
-    missing_docs,
-    reason = "the keys are documented where they are written: raw.rs"
-)]
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 

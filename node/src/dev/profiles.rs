@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use umbel_core::{
     catalog::{Kind, document::Document},
-    certificate::KeyKind,
+    certificates::KeyKind,
 };
 
 use umbel_ctl::commands::{

@@ -196,6 +196,42 @@ fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
 }
 
 #[test]
+fn an_aborted_configuration_does_not_reach_a_persistent_session_at_the_site() {
+    let pair = joined();
+    let (site, cloud) = (pair.site(), pair.cloud());
+    let mut device = site.connect(Session::new("box").durable(3600));
+    device.subscribe("$aws/things/box/shadow/name/config/update/delta", 1);
+    device.disconnect();
+    let wait_for_mode = |mode: &str| {
+        eventually("the site writes the configuration", || {
+            pair.sync();
+            (get(cloud, "devices/box/shadows/config")["desired"]["mode"] == mode).then_some(())
+        });
+    };
+    let versions = json!({"v1.0": {"mode": "day"}, "v1.1": {"mode": "night"}});
+    let spec = json!({"active": "v1.0", "versions": versions});
+    write(cloud, "PUT", "configurations/all", &json!({ "spec": spec }));
+    wait_for_mode("day");
+    let action = json!({"configuration": {"name": "all", "version": "v1.1"}});
+    let spec = json!({"targets": {"devices": ["box"]}, "action": action});
+    write(cloud, "PUT", "rollouts/night", &json!({ "spec": spec }));
+    wait_for_mode("night");
+    done(cloud, "umbel ctl rollout abort night");
+    eventually("the execution is canceled", || {
+        pair.sync();
+        (get(cloud, "rollouts/night/executions")["items"][0]["status"] == "canceled").then_some(())
+    });
+
+    let mut device = site.connect(Session::new("box").durable(3600));
+    let delta: Value = serde_json::from_str(&device.message(PATIENCE).unwrap().payload).unwrap();
+    assert_eq!(delta["state"]["mode"], "day");
+    assert!(
+        delta["version"].as_u64() >= Some(3),
+        "an older delta: {delta}"
+    );
+}
+
+#[test]
 fn a_person_is_deleted_at_the_site_and_pending_until_then() {
     let pair = joined();
     let (site, cloud) = (pair.site(), pair.cloud());

@@ -2,7 +2,7 @@
 
 use umbel_core::{
     ids::DeviceId,
-    site_sync::{Clash, Content, End, Item, Side, Why, content, retract},
+    sites::{Clash, Content, End, Item, Side, Why, content, retract},
 };
 use umbel_storage::table::Write;
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use umbel_core::{
-    catalog::{
-        Catalog, Change, Decision, Kind, Name, Outcome, Rejected, Resource, decide, gone_with,
-    },
+    catalog::{Catalog, Change, Decision, Kind, Outcome, Rejected, Resource, decide, gone_with},
+    ids::Name,
     time::Timestamp,
 };
 use umbel_storage::{Ledger, Write};

@@ -26,8 +26,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    catalog::{Catalog, Change, Kind, Name, Outcome, Rejected, Resource},
+    catalog::{Catalog, Change, Kind, Outcome, Rejected, Resource},
     cluster::{ClusterMap, Release, RequestId},
+    ids::Name,
     time::Timestamp,
 };
 use umbel_storage::{Ledger, Write};

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use umbel_core::{
-    catalog::{Catalog, Change, Kind, Name, Outcome},
+    catalog::{Catalog, Change, Kind, Outcome},
     cluster::RequestId,
+    ids::Name,
 };
 use umbel_storage::Ledger;
 

@@ -1,6 +1,9 @@
 //! Older revisions: the last ten of each resource, and 64 MiB of all; the oldest go first.
 
-use umbel_core::catalog::{Kind, Name, Resource};
+use umbel_core::{
+    catalog::{Kind, Resource},
+    ids::Name,
+};
 use umbel_storage::{Ledger, Write};
 
 use super::rows::{self, Current, Head, Older};

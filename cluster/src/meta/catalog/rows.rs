@@ -4,9 +4,9 @@
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_core::{
-    catalog::{Kind, Name, Outcome, Resource},
+    catalog::{Kind, Outcome, Resource},
     cluster::RequestId,
-    ids::ShardId,
+    ids::{Name, ShardId},
     time::Timestamp,
 };
 use umbel_storage::{Ledger, Table, Write, codec};

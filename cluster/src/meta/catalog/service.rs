@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use umbel_core::{catalog::Name, time::Timestamp};
+use umbel_core::{ids::Name, time::Timestamp};
 use umbel_storage::ReadError;
 
 use super::{

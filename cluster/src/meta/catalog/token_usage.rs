@@ -1,9 +1,6 @@
 //! When tokens were used last: a row beside each that was. It is no change of the token, so nobody is told.
 
-use umbel_core::{
-    catalog::{Kind, Name},
-    time::Timestamp,
-};
+use umbel_core::{catalog::Kind, ids::Name, time::Timestamp};
 use umbel_storage::{Ledger, Write};
 
 use super::rows;

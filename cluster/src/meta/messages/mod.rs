@@ -6,9 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     catalog,
-    certificate::Order as Revocation,
+    certificates::Order as Revocation,
     cluster::{Outcome, Rejected, Request, RequestId},
-    ids::{NodeId, ShardId, Term},
+    ids::{self, NodeId, ShardId, Term},
     time::Timestamp,
 };
 
@@ -43,7 +43,7 @@ pub(super) enum Ask {
     /// Keep these orders, as the leader of the meta group. Asked from release 0.2.0 on.
     Revoke(Vec<Revocation>),
     /// Note when these tokens were used last, as the leader of the meta group. Asked from release 0.2.0 on.
-    Uses(Vec<(catalog::Name, Timestamp)>),
+    Uses(Vec<(ids::Name, Timestamp)>),
 }
 
 /// A change of the catalog, with a name, so that asking again is not doing it again.

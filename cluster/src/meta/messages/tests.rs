@@ -135,7 +135,11 @@ fn questions_keep_their_bytes() {
 
 #[test]
 fn changes_of_the_catalog_keep_their_bytes() {
-    use umbel_core::catalog::{Change, Conditions, Kind, Name, Revise, Tags, Verb};
+    use umbel_core::{
+        catalog::{Change, Conditions, Kind, Tags, Verb},
+        ids::Name,
+        policy::Revise,
+    };
 
     let text = || "{}".to_owned();
     let tags = || Some(Tags::OneOf(vec![7, 300]));
@@ -179,7 +183,7 @@ fn changes_of_the_catalog_keep_their_bytes() {
 #[test]
 fn orders_about_certificates_keep_their_bytes() {
     use umbel_core::{
-        certificate::{CertificateId, Order},
+        certificates::{CertificateId, Order},
         ids::DeviceId,
         time::Timestamp,
     };
@@ -206,7 +210,7 @@ fn orders_about_certificates_keep_their_bytes() {
 
 #[test]
 fn uses_of_tokens_keep_their_bytes() {
-    use umbel_core::{catalog::Name, time::Timestamp};
+    use umbel_core::{ids::Name, time::Timestamp};
 
     let uses = vec![(Name::parse("n").unwrap(), Timestamp::from_millis(300))];
     assert_eq!(hex::encode(frame(&Ask::Uses(uses))), "02010701016efb2c01");
@@ -214,7 +218,10 @@ fn uses_of_tokens_keep_their_bytes() {
 
 #[test]
 fn answers_about_the_catalog_keep_their_bytes() {
-    use umbel_core::catalog::{Fault, Kind, Name, Outcome, Rejected};
+    use umbel_core::{
+        catalog::{Fault, Kind, Outcome, Rejected},
+        ids::Name,
+    };
 
     let name = || Name::parse("n").unwrap();
     let fault = Fault {

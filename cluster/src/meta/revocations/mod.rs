@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
-    certificate::{ORDERS_MAX, Order, Revocations},
+    certificates::{ORDERS_MAX, Order, Revocations},
     cluster::Release,
 };
 

@@ -1,7 +1,7 @@
 //! Rows as bytes: the key is a byte for the kind of row and a number, the value a format byte and a record.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use umbel_core::{certificate::Order, ids::ShardId};
+use umbel_core::{certificates::Order, ids::ShardId};
 use umbel_storage::{Ledger, Table, Write, codec};
 
 use super::super::rows::RowError;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use umbel_core::{
-    certificate::{ORDERS_MAX, Order, Revocations},
+    certificates::{ORDERS_MAX, Order, Revocations},
     time::Timestamp,
 };
 use umbel_storage::{ReadError, Write};

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
-    catalog::{Catalog, Change, Conditions, Kind, Name, Outcome, Rejected, Verb},
-    ids::{NodeId, ShardId},
+    catalog::{Catalog, Change, Conditions, Kind, Outcome, Rejected, Verb},
+    ids::{Name, NodeId, ShardId},
 };
 
 use super::fixture::{World, until};

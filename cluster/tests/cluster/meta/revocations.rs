@@ -7,7 +7,7 @@ use std::sync::{
 
 use umbel_cluster::meta::{RevocationError, RevocationStore};
 use umbel_core::{
-    certificate::{CertificateId, Order},
+    certificates::{CertificateId, Order},
     ids::NodeId,
     time::Timestamp,
 };

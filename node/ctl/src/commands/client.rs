@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::{sync::OnceCell, time::timeout};
 use umbel_core::{
     json::{self, Json, JsonError, JsonLimits},
-    people::secret::{self, Purpose},
+    users::secret::{self, Purpose},
 };
 
 use super::{

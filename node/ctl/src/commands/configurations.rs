@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
-use umbel_core::catalog::Kind;
+use umbel_core::{catalog::Kind, json::escape_token};
 
 use super::{
     Printed, catalog,
@@ -135,7 +135,7 @@ fn of_device(found: &Value, style: Style) -> String {
             .into_iter()
             .flat_map(Map::keys)
             .filter(|name| !ADDED.contains(&name.as_str()))
-            .map(|name| (format!("/{}", escaped(name)), String::new()))
+            .map(|name| (format!("/{}", escape_token(name)), String::new()))
             .collect(),
     };
     let value = |value: Option<&Value>| Cell::new(&value.map(text).unwrap_or_default());
@@ -152,10 +152,6 @@ fn of_device(found: &Value, style: Style) -> String {
     let head = ["FIELD", "DESIRED", "REPORTED", "FROM"];
     out.push_str(&columns(&head, rows.collect(), style.is_colored));
     out
-}
-
-fn escaped(name: &str) -> String {
-    name.replace('~', "~0").replace('/', "~1")
 }
 
 fn progress(found: &Value, style: Style) -> String {

@@ -7,7 +7,7 @@ use std::{
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
-use umbel_core::controller::{Import, Mac, Table};
+use umbel_core::controllers::{Import, Mac, Table};
 
 use super::{
     Output, Printed,

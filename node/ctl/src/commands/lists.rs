@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Deserializer, value::RawValue};
-use umbel_core::{json::write_value, list_sync::FACES, text};
+use umbel_core::{json::write_value, lists::FACES, text};
 
 use super::{
     Printed,

@@ -7,13 +7,13 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use umbel_core::{
     catalog::{
-        Kind, Name,
+        Kind,
         document::{self, Document, Format},
-        members, merged,
     },
-    ids::ClientId,
-    json::Members,
-    profile::{Profile, SHIPPED, STREAM_PREFIX, shipped},
+    ids::{ClientId, Name},
+    json::{Members, members, merged},
+    profiles::{Profile, SHIPPED, shipped},
+    streams::STREAM_PREFIX,
 };
 
 use super::{

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::{site_sync::Link, text::decode};
+use umbel_core::{sites::Link, text::decode};
 
 use super::{
     Printed, args,

@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use umbel_core::catalog::Kind;
-use umbel_core::stream::F2_SENSORS;
+use umbel_core::streams::F2_SENSORS;
 
 use super::{
     Printed, catalog,

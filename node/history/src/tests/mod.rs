@@ -14,7 +14,7 @@ use std::{
 };
 
 use tempfile::TempDir;
-use umbel_core::{stream::Readings, time::Timestamp};
+use umbel_core::{streams::Readings, time::Timestamp};
 
 use crate::{
     Answer, Config, Environment, History, Query, Target, TimeRange,

@@ -7,7 +7,10 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserializer, de::DeserializeOwned};
 use serde_json::Value;
-use umbel_core::json::{self, Json, Members};
+use umbel_core::{
+    json::escape_token,
+    json::{self, Json, Members},
+};
 
 pub(super) use crate::json::{bytes, members, read};
 use crate::problem::{Kind, Problem};
@@ -84,17 +87,12 @@ fn pointer(path: &serde_path_to_error::Path) -> String {
     let mut pointer = "#".to_owned();
     for segment in path {
         match segment {
-            Segment::Map { key } => pointer.extend(["/", &escaped(key)]),
+            Segment::Map { key } => pointer.extend(["/", &escape_token(key)]),
             Segment::Seq { index } => pointer.extend(["/", &index.to_string()]),
             Segment::Enum { .. } | Segment::Unknown => {},
         }
     }
     pointer
-}
-
-/// A member's name as a part of a JSON pointer.
-pub(super) fn escaped(name: &str) -> String {
-    name.replace('~', "~0").replace('/', "~1")
 }
 
 /// An object as JSON.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
     access::{Area, Reach, Verb},
-    configuration::{Held, Origin, Plan, Step, VERSION, Wanted, step},
+    configurations::{Held, Origin, Plan, Step, VERSION, Wanted, step},
     device::Evidence,
     ids::DeviceId,
     json::{Json as Value, Members},

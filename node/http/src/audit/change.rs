@@ -2,9 +2,8 @@
 
 use umbel_core::{
     audit::{Difference, difference},
-    catalog::merged,
     ids::DeviceId,
-    json::{Json, Members},
+    json::{Json, Members, merged},
 };
 
 /// The device that an answer is about, where the request does not name it in its path, or spells it otherwise.

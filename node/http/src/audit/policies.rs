@@ -1,7 +1,7 @@
 //! Audit entries for attaching and detaching policies.
 
 use umbel_core::{
-    certificate::Certificate,
+    certificates::Certificate,
     json::{Json, Members},
 };
 use umbel_services::certificates::policies::Changed;

@@ -1,10 +1,7 @@
 //! Resources of the catalog before and after a request: every node has them in memory, so no handler has to say what it did.
 
 use axum::response::Response;
-use umbel_core::{
-    catalog::{Kind, Name},
-    json::Members,
-};
+use umbel_core::{catalog::Kind, ids::Name, json::Members};
 use umbel_services::Services;
 
 use super::Change;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{access::Rights, catalog::Name};
+use umbel_core::{access::Rights, ids::Name};
 use umbel_services::{
     access::{Principal, Proof},
     users::{Denied, Gatekeeper, Login, NewSession, PasswordChange, Session, SessionView},

@@ -10,7 +10,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use tokio::time::Instant;
-use umbel_core::access::{Area, Escalation, Reach, Verb};
+use umbel_core::{
+    access::{Area, Reach, Verb},
+    escalation::Escalation,
+};
 use umbel_services::{
     Services,
     access::{Grantor, Principal, Rates, Scope, of_address},

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use umbel_core::{
-    access::{self, Grant},
-    catalog::{
-        Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Resource, Tags, Verb, members,
-        merged,
-    },
-    json::{Json, Members, write_value},
+    access,
+    catalog::{Catalog, Change, Conditions, Fault, Kind, Rejected, Resource, Tags, Verb},
+    escalation::Grant,
+    ids::Name,
+    json::{Json, Members, members, merged, write_value},
     time::Timestamp,
 };
 use umbel_services::{

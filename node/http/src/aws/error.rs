@@ -7,7 +7,7 @@ use axum::{
 };
 use serde::Serialize;
 use umbel_actors::Refused;
-use umbel_core::execution::{Code, Rejection};
+use umbel_core::rollouts::execution::{Code, Rejection};
 use umbel_mqtt::broker::{PublishRefused, RetainedUnavailable};
 use umbel_services::{access::PolicyDenied, error::ServiceError};
 

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use umbel_actors::Filter;
 use umbel_core::{
     access,
-    catalog::{DeviceType, Name, Resource, Verb},
+    catalog::{Resource, Verb},
+    groups::DeviceType,
+    ids::Name,
 };
 use umbel_services::json::{both, member, said};
 

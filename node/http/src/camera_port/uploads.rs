@@ -15,7 +15,7 @@ use ring::rand::{self, SystemRandom};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use umbel_core::camera::{self, Category};
+use umbel_core::cameras::{self, Category};
 use umbel_services::cameras::{About, Ticket};
 
 use super::{
@@ -51,7 +51,7 @@ fn invalid(detail: impl Into<String>) -> Problem {
 
 fn file_name(said: &str) -> Result<&str, Problem> {
     let detail = "a file name must have 1 to 255 bytes, no `..` and no control characters";
-    camera::file_name(said).ok_or_else(|| invalid(detail))
+    cameras::file_name(said).ok_or_else(|| invalid(detail))
 }
 
 fn category(said: Option<&str>) -> Result<Category, Problem> {
@@ -98,7 +98,7 @@ async fn address(port: &Port, headers: &HeaderMap, body: Body) -> Result<String,
     };
     // Only where the name does not say it: cameras have seen no address with a query.
     let event = said(EVENT)
-        .filter(|event| !event.is_empty() && Some(*event) != camera::event_of_file(name));
+        .filter(|event| !event.is_empty() && Some(*event) != cameras::event_of_file(name));
     let query = event.map_or_else(String::new, |event| {
         format!("?event={}", layers::segment(event))
     });

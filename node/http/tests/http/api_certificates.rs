@@ -1,7 +1,7 @@
 //! Certificates over the API: known, listed, counted, and refused with all that they opened.
 
 use serde_json::{Value, json};
-use umbel_core::certificate::Month;
+use umbel_core::certificates::Month;
 
 use crate::support::{Api, JSON};
 

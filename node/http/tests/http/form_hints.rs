@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
-use umbel_core::catalog::{Catalog, Change, Conditions, Fault, Kind, Name, Rejected, Verb, decide};
+use umbel_core::{
+    catalog::{Catalog, Change, Conditions, Fault, Kind, Rejected, Verb, decide},
+    ids::Name,
+};
 
 use crate::{node::NOW, support::Api};
 

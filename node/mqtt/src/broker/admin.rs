@@ -8,7 +8,7 @@ use umbel_core::{
     device::Kind,
     ids::{ClientId, SessionEpoch},
     message::{Message, Qos},
-    stream::Author,
+    streams::Author,
     time::Timestamp,
     topic::{TopicError, check_name},
 };

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use umbel_actors::Refused;
 use umbel_core::{
-    execution::{
-        Code, Rejection, Reply, Request,
-        commands::{self, ResponseTopic},
-        jobs::{self, Form},
-    },
     ids::ClientId,
     message::{Message, Qos},
+    rollouts::{
+        commands::{self, ResponseTopic},
+        execution::{Code, Rejection, Reply, Request},
+        jobs::{self, Form},
+    },
     topic::Filter,
 };
 

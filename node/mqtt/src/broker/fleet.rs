@@ -8,7 +8,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     shadow,
-    stream::Author,
+    streams::Author,
     time::Tick,
     topic::Filter,
 };

@@ -6,7 +6,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     shadow,
-    stream::Author,
+    streams::Author,
     topic::Filter,
 };
 

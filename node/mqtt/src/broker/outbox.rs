@@ -5,9 +5,9 @@ use std::sync::{Arc, Weak};
 use umbel_actors::ports::{BoxFuture, EvictReason, Outbox};
 use umbel_core::{
     cluster::Release,
-    execution::Obsolete,
     ids::{ClientId, NodeId, SessionEpoch},
     message::Message,
+    rollouts::execution::Obsolete,
 };
 use umbel_storage::PeerError;
 

@@ -6,7 +6,7 @@ use umbel_core::{
     cluster::Release,
     ids::SessionEpoch,
     message::{Message, Qos},
-    stream::Author,
+    streams::Author,
     topic::{check_name, is_bridge_state, keeps_retained},
 };
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     message::Message,
-    stream::Author,
+    streams::Author,
     topic::aws::{self, AwsTopic},
 };
 

@@ -5,12 +5,14 @@ use umbel_actors::{
     rollouts::{Listing, Of},
 };
 use umbel_core::{
-    access::{Area, Escalation, Grant, Reach, Rights, Verb},
-    catalog::{Kind as Resource, Name},
-    certificate::{self, Certificate},
-    device::{Attributes, DeviceRecord, Kind as Client, Known},
-    ids::{ClientId, DeviceId},
+    access::{Area, Reach, Rights, Verb},
+    catalog::Kind as Resource,
+    certificates::{self, Certificate},
+    device::{Attributes, DeviceRecord, Kind as Client},
+    escalation::{Escalation, Grant},
+    ids::{ClientId, DeviceId, Name},
     policy::Holder,
+    query::Known,
     shadow::{self, Reply, ShadowKind},
     time::Timestamp,
 };
@@ -163,9 +165,9 @@ async fn has_leftovers(services: &Services, id: &DeviceId) -> Result<bool, Servi
             .filter_map(|(name, one)| catalog.rollout_of(name, one))
             .any(|rollout| rollout.definition.targets.devices.contains(&client));
     });
-    let certificates = certificate::Filter {
+    let certificates = certificates::Filter {
         device: Some(id.clone()),
-        ..certificate::Filter::default()
+        ..certificates::Filter::default()
     };
     let certificates = services.fleet.certificates(certificates, None, 1).await?;
     Ok(is_target

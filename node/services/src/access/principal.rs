@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc};
 
-use umbel_core::{access::Rights, catalog::Name, ids::DeviceId};
+use umbel_core::{
+    access::Rights,
+    ids::{DeviceId, Name},
+};
 
 /// Who asks. In the extensions of every request, and what `changed_by` says of what they change.
 #[derive(Clone)]

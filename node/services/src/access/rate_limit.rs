@@ -12,6 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use umbel_core::token_bucket::TokenBucket;
 
 pub const WINDOW: Duration = Duration::from_mins(1);
 /// Callers that are told apart. Who comes when there are more shares one quota with others like that.
@@ -21,8 +22,7 @@ const CALLERS_MAX: usize = 10_000;
 pub struct Rates {
     window: Duration,
     quota: u32,
-    /// By caller, when the whole quota is there again.
-    full_at: Mutex<HashMap<Box<str>, Instant>>,
+    buckets: Mutex<HashMap<Box<str>, TokenBucket<Instant>>>,
 }
 
 /// What is left of a quota.
@@ -44,50 +44,49 @@ impl Rates {
         Self {
             window,
             quota: quota.max(1),
-            full_at: Mutex::default(),
+            buckets: Mutex::default(),
         }
     }
 
     /// Counts a request; an error tells how long to wait for the next one.
     pub fn take(&self, caller: &str, now: Instant) -> Result<Left, (Left, Duration)> {
         let each = self.window / self.quota;
-        let mut all = self.full_at.lock();
+        let mut all = self.buckets.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
-            all.retain(|_, full_at| *full_at > now);
+            all.retain(|_, bucket| !bucket.is_full(now));
         }
         let caller = if all.len() < CALLERS_MAX || all.contains_key(caller) {
             caller
         } else {
             ""
         };
-        let before = all.get(caller).map_or(now, |full_at| (*full_at).max(now));
-        let after = before + each;
-        let wait = (after - now).saturating_sub(self.window);
-        if wait.is_zero() {
-            all.insert(caller.into(), after);
-            return Ok(self.left(after - now));
-        }
-        Err((self.left(before - now), wait))
+        let bucket = all
+            .entry(caller.into())
+            .or_insert_with(|| TokenBucket::full(now));
+        let taken = bucket.try_take(each, self.window, now);
+        let left = self.left(bucket.used(now));
+        taken.map(|()| left).map_err(|wait| (left, wait))
     }
 
     /// How long a caller has to wait whose quota is used up. Nothing is counted.
     pub fn wait(&self, caller: &str, now: Instant) -> Option<Duration> {
-        let after = *self.full_at.lock().get(caller)? + self.window / self.quota;
-        after
-            .saturating_duration_since(now)
-            .checked_sub(self.window)
+        let mut copy = *self.buckets.lock().get(caller)?;
+        copy.try_take(self.window / self.quota, self.window, now)
+            .err()
     }
 
     /// Counts an amount, also beyond the quota. Callers beyond the size of the table are not counted.
     pub fn charge(&self, caller: &str, amount: u32, now: Instant) {
         let cost = self.window.saturating_mul(amount) / self.quota;
-        let mut all = self.full_at.lock();
+        let mut all = self.buckets.lock();
         if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
-            all.retain(|_, full_at| *full_at > now);
+            all.retain(|_, bucket| !bucket.is_full(now));
         }
         if all.len() < CALLERS_MAX || all.contains_key(caller) {
-            let full_at = all.entry(caller.into()).or_insert(now);
-            *full_at = (*full_at).max(now) + cost;
+            let bucket = all
+                .entry(caller.into())
+                .or_insert_with(|| TokenBucket::full(now));
+            bucket.charge(cost, now);
         }
     }
 
@@ -144,9 +143,9 @@ mod tests {
         assert!(rates.take("and another", now).is_ok());
         assert!(rates.take("and a third", now).is_err());
         assert!(rates.take("7", now).is_ok(), "who was there keeps its own");
-        assert!(rates.full_at.lock().len() <= CALLERS_MAX + 1);
+        assert!(rates.buckets.lock().len() <= CALLERS_MAX + 1);
         assert!(rates.take("next minute", now + WINDOW * 2).is_ok());
-        assert_eq!(rates.full_at.lock().len(), 1, "who is gone is forgotten");
+        assert_eq!(rates.buckets.lock().len(), 1, "who is gone is forgotten");
     }
 
     #[test]

@@ -4,9 +4,9 @@ use futures_util::{StreamExt, stream};
 use umbel_actors::{DeviceView, Filter, ports::BoxFuture};
 use umbel_core::{
     access::{Reach, Verb},
-    catalog::{Kind as Resource, Name},
-    device::Known,
-    ids::DeviceId,
+    catalog::Kind as Resource,
+    ids::{DeviceId, Name},
+    query::Known,
 };
 
 use crate::{

@@ -6,8 +6,10 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use umbel_actors::{Filter, Refused};
 use umbel_core::{
     access::Verb,
-    catalog::{Configuration, Kind, Name, Resource, members},
-    json::Json,
+    catalog::{Kind, Resource},
+    configurations::Configuration,
+    ids::Name,
+    json::{Json, members},
 };
 
 use super::scope::Scope;

@@ -16,10 +16,11 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{AlertStore, Refused};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::{
+    alerts::{
         Alerts, Channel, Delivery, DeliveryStatus, Evaluation, Failure, Notification, Rule, Silence,
     },
-    catalog::{Catalog, Change, Conditions, Kind, Name, Tags, Verb},
+    catalog::{Catalog, Change, Conditions, Kind, Tags, Verb},
+    ids::Name,
     time::Timestamp,
 };
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metrics::{describe_gauge, gauge};
 use umbel_core::{
-    alert::{Alerts, Groups, Severity, State},
-    catalog::Name,
+    alerts::{Alerts, Groups, Severity, State},
+    ids::Name,
 };
 
 use crate::metrics::label;

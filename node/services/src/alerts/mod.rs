@@ -1,7 +1,7 @@
 //! Alerts at work: the owner of the first shard evaluates the rules of the catalog, stores what follows, and then notifies.
 //!
 //! `evaluator.rs` is the loop, `sources.rs` finds out what a rule asks, and `sender.rs` makes one attempt through a channel. What
-//! is decided is `umbel_core::alert`'s.
+//! is decided is `umbel_core::alerts`'s.
 
 mod evaluator;
 mod metrics;
@@ -11,7 +11,7 @@ mod sources;
 
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::{Condition, Rule},
+    alerts::{Condition, Rule},
     catalog::{Change, Decision, Rejected, decide},
     device::ShadowFields,
     time::Timestamp,

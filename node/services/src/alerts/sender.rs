@@ -11,8 +11,9 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::{Channel, Delivery, Failure, Notification},
-    catalog::{Kind, Name},
+    alerts::{Channel, Delivery, Failure, Notification},
+    catalog::Kind,
+    ids::Name,
 };
 use umbel_notify::Notifier;
 

@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use umbel_actors::{FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
 use umbel_core::{
-    alert::{
+    alerts::{
         Bound, Concern, Condition, Delivery, DeviceRule, Evaluation, Populations, Probe, Rule,
     },
-    catalog::Name,
+    ids::Name,
     time::Timestamp,
 };
 

@@ -6,14 +6,15 @@ use parking_lot::Mutex;
 use umbel_actors::{AlertStore, FleetRouter, Refused, SiteStore, ports::Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::{
+    alerts::{
         Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, Level, Populations, Probe, Rule,
         Silence,
     },
-    catalog::{Kind, Name},
-    certificate::{Filter, Status},
+    catalog::Kind,
+    certificates::{Filter, Status},
     device::ShadowFields,
-    rollout::Rollouts,
+    ids::Name,
+    rollouts::Rollouts,
     time::Timestamp,
 };
 

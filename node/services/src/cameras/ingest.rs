@@ -9,10 +9,10 @@ use serde_json::Map;
 use tokio::{task::spawn_blocking, time::sleep};
 use umbel_actors::{EditError, EventStore};
 use umbel_core::{
-    camera::{self, Entry},
+    cameras::{self, Entry},
     device::Presence,
-    event::{Attachment, Data, EventId, NAME_BYTES_MAX, Outcome, Part},
-    ids::DeviceId,
+    events::{Attachment, Data, NAME_BYTES_MAX, Outcome, Part},
+    ids::{DeviceId, EventId},
 };
 use umbel_media::{ArchiveError, Upload, unpack};
 
@@ -50,7 +50,7 @@ impl About {
         file_name: &str,
         unique: &dyn fmt::Display,
     ) -> Result<Self, ServiceError> {
-        let event = event.or_else(|| camera::event_of_file(file_name).map(str::to_owned));
+        let event = event.or_else(|| cameras::event_of_file(file_name).map(str::to_owned));
         if matches!(event.as_deref(), Some("." | "..")) {
             let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
             return Err(ServiceError::new(Kind::InvalidRequest).with_detail(detail));
@@ -80,7 +80,7 @@ impl About {
             ),
             (UPLOADED_AS, self.activity.as_deref()),
             (
-                camera::CONTINUES,
+                cameras::CONTINUES,
                 (*event != self.event).then_some(self.event.as_str()),
             ),
         ];
@@ -164,7 +164,7 @@ async fn agree(
         }
     };
     for (name, one) in new {
-        let Some(other) = kept.get(name).filter(|_| name != camera::THUMBNAIL) else {
+        let Some(other) = kept.get(name).filter(|_| name != cameras::THUMBNAIL) else {
             continue;
         };
         let (ends, other_ends) = (
@@ -185,14 +185,14 @@ impl CameraService {
             let shown = umbel_core::json::shown(said);
             ServiceError::not_found("camera", &shown)
         };
-        let id = camera::id(said).ok_or_else(unknown)?;
+        let id = cameras::id(said).ok_or_else(unknown)?;
         let is_admitted = match self.services.devices.get(&id).await? {
             Some(device) => {
                 let (record, attributes) = (&device.record, &device.record.attributes);
                 let is_blank =
                     attributes.device_type.is_none() && record.presence == Presence::Never;
                 (self.settings.admits_all || record.listed)
-                    && (camera::is_camera(attributes) || is_blank)
+                    && (cameras::is_camera(attributes) || is_blank)
             },
             None => self.settings.admits_all,
         };
@@ -202,7 +202,7 @@ impl CameraService {
     /// Opens the temporary file that receives an upload.
     pub async fn begin_upload(&self) -> Result<Upload, ServiceError> {
         let nobody =
-            DeviceId::parse(camera::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
+            DeviceId::parse(cameras::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
         let events = EventService::of(&self.services)?;
         let file = events
             .media()
@@ -262,9 +262,9 @@ impl CameraService {
 
     /// A camera may upload before it has ever connected.
     async fn register(&self, id: &DeviceId) -> Result<(), ServiceError> {
-        let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, camera::PROFILE));
+        let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, cameras::PROFILE));
         let written = match self.services.devices.get(id).await? {
-            Some(device) if camera::is_camera(&device.record.attributes) => return Ok(()),
+            Some(device) if cameras::is_camera(&device.record.attributes) => return Ok(()),
             Some(_) => self.services.devices.patch(id, typed, None).await,
             None if self.settings.admits_all => self.services.devices.create(id, typed).await,
             None => return Err(ServiceError::not_found("camera", id.as_str())),

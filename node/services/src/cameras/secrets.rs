@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex, task::spawn_blocking};
 use umbel_actors::{KvStore, Refused, ports::BoxFuture};
 use umbel_core::{
-    certificate::{Certificate, Expect, KeyKind},
+    certificates::{Certificate, Expect, KeyKind},
     cluster::Secret,
     ids::DeviceId,
     time::Timestamp,

@@ -24,13 +24,13 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::Failure,
+    alerts::Failure,
     backoff::{Backoff, Jitter},
-    camera::{self, Occasion, THUMBNAIL},
-    catalog::{Catalog, Name},
+    cameras::{self, Occasion, THUMBNAIL},
+    catalog::Catalog,
     device::Evidence,
-    event::{Event, EventId},
-    ids::DeviceId,
+    events::Event,
+    ids::{DeviceId, EventId, Name},
     time::Timestamp,
 };
 use umbel_notify::{Chat, Picture, Post};
@@ -128,7 +128,7 @@ impl EventObserver for Observer {
     /// Every part counts: the next one brings the message that a node took with it when it died.
     fn merged(&self, _before: Option<&Event>, after: &Event) {
         if let Some(occasion) = after.known.kind.as_deref().and_then(Occasion::of_activity)
-            && !after.known.data.members().contains_key(camera::CONTINUES)
+            && !after.known.data.members().contains_key(cameras::CONTINUES)
         {
             self.tell(News::Activity(occasion, Box::new(after.clone())));
         }
@@ -137,7 +137,7 @@ impl EventObserver for Observer {
 
 impl PresenceObserver for Observer {
     fn presence_changed(&self, profile: &str, device: &DeviceId, is_online: bool, at: Timestamp) {
-        if profile == camera::PROFILE {
+        if profile == cameras::PROFILE {
             self.tell(News::Connection(device.clone(), is_online, at));
         }
     }
@@ -252,7 +252,7 @@ impl Telegram {
             return Ok(());
         };
         let line = self.line(channel).await?;
-        let post = line.post(camera::connection_text(is_online, &name, at), camera);
+        let post = line.post(cameras::connection_text(is_online, &name, at), camera);
         let _turn = line.turns.acquire().await;
         line.chat.send(&post, None).await.map(drop)
     }
@@ -286,7 +286,7 @@ impl Telegram {
         })
         .await?;
         let name = persist(channel, || self.name(camera)).await??;
-        let text = camera::activity_text(occasion, &name, at, id.as_str());
+        let text = cameras::activity_text(occasion, &name, at, id.as_str());
         let has_picture = |event: &Event| event.known.attachments.contains_key(THUMBNAIL);
         let noted = if let Some(noted) = noted {
             noted
@@ -364,8 +364,8 @@ impl Telegram {
         // Its site tells of it.
         let device = device.filter(|one| one.record.evidence != Evidence::Site);
         let attributes = device.as_ref().map(|device| &device.record.attributes);
-        let attributes = attributes.filter(|attributes| camera::is_camera(attributes));
-        Ok(attributes.map(|attributes| camera::name(camera.as_str(), attributes).to_owned()))
+        let attributes = attributes.filter(|attributes| cameras::is_camera(attributes));
+        Ok(attributes.map(|attributes| cameras::name(camera.as_str(), attributes).to_owned()))
     }
 
     /// The chat of a channel as it is now.

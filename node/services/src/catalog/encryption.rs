@@ -3,7 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use rand::Rng as _;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use umbel_core::{catalog::Authority, cluster::Secret};
+use umbel_core::{cluster::Secret, provisioning::Authority};
 
 /// Behind the word that every sealed text begins with: how it was sealed.
 const FORMAT: &str = "1:";

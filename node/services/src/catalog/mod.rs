@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
-    access::Escalation,
-    catalog::{Catalog, Change, Fault, Kind, Name, Outcome, Rejected, Resource},
-    configuration::Terms,
+    catalog::{Catalog, Change, Fault, Kind, Outcome, Rejected, Resource},
+    configurations::Terms,
     device::{Attributes, ShadowFields},
-    index::Tally,
+    escalation::Escalation,
+    ids::Name,
     query::{Field, Query, QueryError},
     time::Timestamp,
 };
@@ -255,7 +255,7 @@ impl CatalogService {
     /// The field of this name, if devices can be counted by it.
     pub fn countable(&self, name: &str) -> Result<Field, String> {
         self.shadow_fields().check(name)?;
-        Tally::field(name)
+        Field::parse_grouping(name)
     }
 
     /// A query as devices can be asked: groups that have a query are asked for with it.

@@ -4,9 +4,10 @@
 use thiserror::Error;
 use umbel_core::{
     catalog::{
-        Change, Decision, Kind, Name, Resource, Verb, decide,
+        Change, Decision, Kind, Resource, Verb, decide,
         sealed::{self, Cipher},
     },
+    ids::Name,
     time::Timestamp,
 };
 

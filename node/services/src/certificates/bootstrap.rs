@@ -1,7 +1,7 @@
 //! Whether a certificate is good for getting another one, and what to do if it is not.
 
 use rustls::pki_types::CertificateDer;
-use umbel_core::catalog::{Name, Recipe};
+use umbel_core::{ids::Name, provisioning::Recipe};
 use umbel_pki::{certificate_id, template_of_claim, verify_client};
 
 use super::{issuance::Door, issuer::CertificateIssuer};

@@ -11,10 +11,11 @@ use thiserror::Error;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore};
 use umbel_core::{
-    catalog::{Authority, Catalog, Kind, Name},
-    certificate::KeyKind,
+    catalog::{Catalog, Kind},
+    certificates::KeyKind,
     cluster::Secret,
-    ids::DeviceId,
+    ids::{DeviceId, Name},
+    provisioning::Authority,
     time::Timestamp,
 };
 use umbel_pki::{Signed, Signer, SignerError, SigningRequest, has_signed};

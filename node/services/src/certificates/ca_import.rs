@@ -5,8 +5,10 @@ use std::{path::Path, time::Duration};
 use tokio::time::sleep;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    catalog::{Authority, Change, Conditions, Fault, Kind, Name, Rejected, SHOWN, Verb, members},
-    json::{Json, Members, write_value},
+    catalog::{Change, Conditions, Fault, Kind, Rejected, SHOWN, Verb},
+    ids::Name,
+    json::{Json, Members, members, write_value},
+    provisioning::Authority,
 };
 use umbel_pki::{CERTIFICATE_FILE, KEY_FILE, Signer};
 

@@ -2,10 +2,7 @@
 
 use ring::hmac;
 use rustls::pki_types::CertificateDer;
-use umbel_core::{
-    catalog::{FirstConnect, Name},
-    certificate::CertificateId,
-};
+use umbel_core::{certificates::CertificateId, ids::Name, provisioning::FirstConnect};
 use umbel_pki::{Issuers, certificate_id};
 
 use super::{ca::Signers, ca_selection::Known};

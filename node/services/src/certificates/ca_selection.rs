@@ -3,10 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use umbel_core::{
-    catalog::{Authority, Name},
-    time::Timestamp,
-};
+use umbel_core::{ids::Name, provisioning::Authority, time::Timestamp};
 use umbel_pki::{Issuers, Moment, Period, Signer};
 
 use super::{ca_registration::issuers, site_ca::OF_LINK};
@@ -102,7 +99,7 @@ pub(super) fn for_bootstrap(all: &[Known], now: Timestamp) -> Option<&Known> {
 mod tests {
     use std::time::Duration;
 
-    use umbel_core::{catalog::FirstConnect, certificate::KeyKind};
+    use umbel_core::{certificates::KeyKind, provisioning::FirstConnect};
 
     use super::*;
 

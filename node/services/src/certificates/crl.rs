@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use umbel_core::{
-    catalog::Name,
-    certificate::{Filter, Status},
+    certificates::{Filter, Status},
+    ids::Name,
     time::Timestamp,
 };
 use umbel_pki::{LIST_LIFE, Listed, certificate_id};

@@ -9,7 +9,7 @@ use umbel_actors::{
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
 use umbel_core::{
-    certificate::{Certificate, Expect, PEM_BYTES_MAX, hour},
+    certificates::{Certificate, Expect, PEM_BYTES_MAX, hour},
     ids::DeviceId,
 };
 use umbel_pki::certificate_id;

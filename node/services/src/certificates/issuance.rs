@@ -7,9 +7,8 @@ use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use umbel_actors::Refused;
 use umbel_core::{
-    catalog::Name,
-    certificate::{self, Status},
-    ids::DeviceId,
+    certificates::{self, Status},
+    ids::{DeviceId, Name},
     time::Timestamp,
 };
 use umbel_pki::SigningRequest;
@@ -38,8 +37,8 @@ impl Door {
     /// What the provisioning log calls it, and certificates their origin.
     pub const fn word(self) -> &'static str {
         match self {
-            Self::Claim => certificate::BY_CLAIM,
-            Self::FirstConnect => certificate::BY_FIRST_CONNECT,
+            Self::Claim => certificates::BY_CLAIM,
+            Self::FirstConnect => certificates::BY_FIRST_CONNECT,
             Self::Est => "est",
             Self::Register => "register",
             Self::F2 => "f2",
@@ -81,7 +80,7 @@ impl Fresh {
 #[derive(Clone, Debug)]
 pub struct Waiting {
     /// What is known of it.
-    pub certificate: certificate::Certificate,
+    pub certificate: certificates::Certificate,
     /// What it is worth from now on.
     pub status: Status,
     /// What is attached to it.
@@ -93,7 +92,7 @@ pub struct Waiting {
 /// A certificate that is nobody's yet.
 pub struct Made {
     /// What is known of it.
-    pub certificate: certificate::Certificate,
+    pub certificate: certificates::Certificate,
     /// Its keys, if they were made here.
     pub keys: Option<Keys>,
 }
@@ -101,7 +100,7 @@ pub struct Made {
 /// A certificate that asks for identities by one template.
 pub struct Claim {
     /// Its id.
-    pub id: certificate::CertificateId,
+    pub id: certificates::CertificateId,
     /// Itself.
     pub pem: String,
     /// Its keys.

@@ -12,10 +12,9 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio::{sync::Mutex, task::spawn_blocking};
 use umbel_actors::{CertificateError, FleetRouter, ports::BoxFuture};
 use umbel_core::{
-    catalog::Name,
-    certificate::{self, BY_CLAIM, CertificateId, Expect, Status},
+    certificates::{self, BY_CLAIM, CertificateId, Expect, Status},
     device::Admission,
-    ids::DeviceId,
+    ids::{DeviceId, Name},
 };
 use umbel_pki::{
     Bearer, NewKey, Period, SignerError, SigningRequest, certificate_id, load_certificates,
@@ -151,7 +150,7 @@ impl CertificateIssuer {
         let known = &waiting.certificate;
         let der = CertificateDer::from_pem_slice(known.pem.as_bytes());
         let der = der.map_err(|error| Unsigned::Failed(error.to_string()))?;
-        let wanted = certificate::Certificate {
+        let wanted = certificates::Certificate {
             device: Some(device.clone()),
             status: waiting.status,
             policies: waiting.policies.clone(),
@@ -177,7 +176,7 @@ impl CertificateIssuer {
         };
         let signer = std::slice::from_ref(&issued.issuer);
         let row = read(&issued.certificate.der, signer).map_err(Unsigned::Failed)?;
-        let row = certificate::Certificate {
+        let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.door.to_owned(),
             replaces: replaced.as_ref().map(|replaced| replaced.id),
@@ -194,17 +193,17 @@ impl CertificateIssuer {
         &self,
         id: CertificateId,
         device: &DeviceId,
-    ) -> Result<Option<certificate::Certificate>, Unsigned> {
+    ) -> Result<Option<certificates::Certificate>, Unsigned> {
         if self.shared.iter().any(|name| name == device.as_str()) {
             return Ok(None);
         }
         if let Some(known) = self.router.certificate(&id).await? {
             return Ok(Some(known));
         }
-        let row = certificate::Certificate {
+        let row = certificates::Certificate {
             device: Some(device.clone()),
             origin: "seen".to_owned(),
-            ..certificate::Certificate::unseen(id, Status::Active)
+            ..certificates::Certificate::unseen(id, Status::Active)
         };
         self.put(row, Expect::Nothing).await.map(Some)
     }
@@ -241,13 +240,13 @@ impl CertificateIssuer {
         &self,
         shown: &CertificateDer<'_>,
         order: &SigningOrder,
-    ) -> Result<certificate::Certificate, Unsigned> {
+    ) -> Result<certificates::Certificate, Unsigned> {
         if let Some(known) = self.router.certificate(&certificate_id(shown)).await? {
             return Ok(known);
         }
         let authorities = self.signers.trusted.of_devices();
         let row = read(shown, &authorities).map_err(Unsigned::Failed)?;
-        let row = certificate::Certificate {
+        let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: "seen".to_owned(),
             ..row
@@ -257,9 +256,9 @@ impl CertificateIssuer {
 
     async fn put(
         &self,
-        row: certificate::Certificate,
+        row: certificates::Certificate,
         expect: Expect,
-    ) -> Result<certificate::Certificate, Unsigned> {
+    ) -> Result<certificates::Certificate, Unsigned> {
         let kept = self.router.put_certificate(row, expect).await;
         kept.map_err(|error| match error {
             CertificateError::Refused(refused) => refused.into(),
@@ -273,7 +272,7 @@ impl CertificateIssuer {
         request: Option<&SigningRequest>,
         status: Status,
         door: &str,
-    ) -> Result<(certificate::Certificate, Issued), Unsigned> {
+    ) -> Result<(certificates::Certificate, Issued), Unsigned> {
         if !self.router.has_certificates() {
             // Nobody could say whose it is.
             let why =
@@ -296,7 +295,7 @@ impl CertificateIssuer {
         issued.key = key.as_ref().map(NewKey::pem);
         let signer = std::slice::from_ref(&issued.issuer);
         let row = read(&issued.certificate.der, signer).map_err(Unsigned::Failed)?;
-        let row = certificate::Certificate {
+        let row = certificates::Certificate {
             status,
             origin: door.to_owned(),
             ..row

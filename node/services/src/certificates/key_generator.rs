@@ -2,7 +2,7 @@
 
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use umbel_actors::Refused;
-use umbel_core::certificate::KeyKind;
+use umbel_core::certificates::KeyKind;
 use umbel_pki::NewKey;
 
 use super::issuance::Unsigned;

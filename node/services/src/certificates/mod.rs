@@ -32,7 +32,7 @@ use umbel_actors::{CertificateError, FleetRouter, ports::Clock};
 use umbel_cluster::meta::{CatalogStore, MetaError, RevocationError, RevocationStore};
 use umbel_core::{
     catalog::Kind,
-    certificate::{Certificate, CertificateId, Conflict, Expect, Order, Status},
+    certificates::{Certificate, CertificateId, Conflict, Expect, Order, Status},
     device::{Link, Proof, Proofs},
     ids::{ClientId, DeviceId},
     time::Timestamp,

@@ -2,7 +2,7 @@
 
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
-    certificate::{Certificate, Status},
+    certificates::{Certificate, Status},
     ids::DeviceId,
     time::Timestamp,
 };

@@ -11,9 +11,10 @@ use ring::digest::{SHA256, digest};
 use tokio::time::sleep;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    catalog::{Change, Conditions, Kind, Name, Rejected, Revise, Tags, Verb, Versions},
-    certificate::{Certificate, CertificateId, Conflict, Filter},
-    policy::OF_DEVICES,
+    catalog::{Change, Conditions, Kind, Rejected, Tags, Verb},
+    certificates::{Certificate, CertificateId, Conflict, Filter},
+    ids::Name,
+    policy::{OF_DEVICES, Revise, Versions},
     provisioning::Rights,
 };
 

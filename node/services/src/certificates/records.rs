@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use umbel_actors::{CertificateError, CertificatePage, ports::BoxFuture};
 use umbel_core::{
-    catalog::Name,
-    certificate::{ByAge, Certificate, CertificateId, Expect, Filter, Month, Status},
-    ids::{ClientId, DeviceId},
+    certificates::{ByAge, Certificate, CertificateId, Expect, Filter, Month, Status},
+    ids::{ClientId, DeviceId, Name},
     time::Timestamp,
 };
 

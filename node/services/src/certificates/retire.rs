@@ -1,7 +1,7 @@
 //! The end of a renewal: a device came with its new certificate, so the one before is over.
 
 use umbel_actors::CertificateError;
-use umbel_core::certificate::{
+use umbel_core::certificates::{
     Certificate, CertificateId, Expect, ORDERS_MAX, Revocations, Status,
 };
 

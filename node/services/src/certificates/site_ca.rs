@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use rustls::pki_types::CertificateDer;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 use umbel_pki::{Signed, SigningRequest, has_signed, is_signed_by_site};
 
 use super::{ca::Signers, ca_selection::Known};

@@ -2,9 +2,9 @@
 
 use umbel_actors::sites::Party;
 use umbel_core::{
-    certificate::{Certificate, CertificateId, Filter, Order, Status},
+    certificates::{Certificate, CertificateId, Filter, Order, Status},
     ids::DeviceId,
-    site_sync::{Content, End, Item, content},
+    sites::{Content, End, Item, content},
     time::Timestamp,
 };
 

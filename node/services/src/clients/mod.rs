@@ -12,7 +12,7 @@ use umbel_actors::{DeviceView, FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     ids::{ClientId, ShardId},
     message::Message,
-    stream::Author,
+    streams::Author,
 };
 use umbel_mqtt::broker::{Broker, Kick, PublishRefused, SubscriptionView, diagnostics::Ask};
 

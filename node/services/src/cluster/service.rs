@@ -16,7 +16,7 @@ use umbel_cluster::{
     ClockOffsets, Shards, gossip::SECRET_BYTES, link::Transport, meta::sealing_key,
 };
 use umbel_core::{
-    certificate::CertificateId,
+    certificates::CertificateId,
     cluster::{Command, Release, Secret, Settings},
     ids::{ClientId, NodeId, ShardId},
     time::Timestamp,

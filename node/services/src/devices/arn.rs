@@ -2,7 +2,7 @@
 
 use ring::digest::{SHA256, digest};
 use umbel_actors::DeviceView;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 
 /// There are no accounts here, and scripts expect twelve digits.
 pub const ACCOUNT: &str = "000000000000";

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt as _, stream};
 use umbel_actors::{Counted, Filter, Refused};
 use umbel_core::{
-    catalog::Name,
+    ids::Name,
     query::{Field, Query},
 };
 

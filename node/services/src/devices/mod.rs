@@ -16,7 +16,7 @@ use umbel_actors::{
     ports::{BoxFuture, Clock},
 };
 use umbel_core::{
-    configuration::{Plan, resources},
+    configurations::{Plan, resources},
     ids::{DeviceId, ShadowName},
     shadow,
 };

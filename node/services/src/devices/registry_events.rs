@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use umbel_actors::DeviceView;
 use umbel_core::{
-    catalog::{Catalog, Change, DeviceType, EventType, Group, Kind, Name, Outcome, Resource},
+    catalog::{Catalog, Change, EventType, Kind, Outcome, Resource},
+    groups::{DeviceType, Group},
+    ids::Name,
     message::{Message, Qos},
 };
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use umbel_core::{
-    event::{Outcome, Part},
+    events::{Outcome, Part},
     ids::DeviceId,
 };
 use umbel_media::{Media, MediaError, Stored};

@@ -10,7 +10,7 @@ use umbel_actors::{
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
 use umbel_core::{
-    event::{MediaFile, Place},
+    events::{MediaFile, Place},
     time::Timestamp,
 };
 use umbel_media::{Environment, Media, MediaError};

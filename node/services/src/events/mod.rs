@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
 use umbel_actors::{EventStore, Refused};
 use umbel_core::{
-    event::{Attachment, MediaFile, Outcome, Part},
+    events::{Attachment, MediaFile, Outcome, Part},
     ids::{DeviceId, NodeId},
 };
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, Stored};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use umbel_actors::{ports::BoxFuture, responses, rpc::Variant};
 use umbel_core::{
-    event::{MediaFile, Place},
+    events::{MediaFile, Place},
     ids::NodeId,
 };
 use umbel_media::{Media, MediaError};

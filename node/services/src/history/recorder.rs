@@ -5,10 +5,10 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use umbel_actors::{FleetEventKind, ports::Observer};
 use umbel_core::{
-    configuration::Version,
+    configurations::Version,
     device::{self, DeviceRecord},
     ids::ClientId,
-    stream::{HEARTBEATS, HistoryPort, Report},
+    streams::{HEARTBEATS, HistoryPort, Report},
     time::Timestamp,
 };
 use umbel_history::{Event, History, Kind, Standing};

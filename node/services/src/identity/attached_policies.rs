@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use umbel_actors::Refused;
 use umbel_core::{
-    catalog::Name,
-    certificate::{Certificate, CertificateId, Status},
+    certificates::{Certificate, CertificateId, Status},
+    ids::Name,
     time::Timestamp,
 };
 use umbel_pki::Bearer;

@@ -3,9 +3,8 @@
 use rustls::pki_types::CertificateDer;
 use umbel_actors::Refused;
 use umbel_core::{
-    catalog::Name,
     device::Kind,
-    ids::{ClientId, DeviceId},
+    ids::{ClientId, DeviceId, Name},
 };
 use umbel_mqtt::authenticate::{AuthError, Credentials};
 use umbel_pki::Bearer;

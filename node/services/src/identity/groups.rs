@@ -9,9 +9,8 @@ use std::collections::{HashMap, HashSet};
 use parking_lot::{Mutex, RwLock};
 use umbel_actors::Refused;
 use umbel_core::{
-    catalog::Name,
-    certificate::{Certificate, CertificateId},
-    ids::DeviceId,
+    certificates::{Certificate, CertificateId},
+    ids::{DeviceId, Name},
     policy::Policy,
 };
 use umbel_pki::Bearer;

@@ -5,9 +5,8 @@ use std::net::IpAddr;
 use rustls::pki_types::CertificateDer;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::Name,
     device::Kind,
-    ids::{ClientId, DeviceId},
+    ids::{ClientId, DeviceId, Name},
 };
 use umbel_mqtt::{
     authenticate::{AuthError, Credentials, Denied},

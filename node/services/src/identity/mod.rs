@@ -44,7 +44,7 @@ use umbel_actors::ports::Clock;
 use umbel_cluster::meta::Freshness;
 use umbel_core::{
     catalog::Catalog,
-    certificate::Certificate,
+    certificates::Certificate,
     device::{Admission, Kind, Proof, Proofs},
     ids::{ClientId, DeviceId},
     policy::{Context, Policy},

@@ -7,9 +7,12 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use umbel_core::{
-    catalog::{Catalog, Kind, Name, User, may_attach, policy_of_role},
+    access::policy_of_role,
+    catalog::{Catalog, Kind, may_attach},
+    ids::Name,
     policy::{OF_DEVICES, Policy, Subject},
     shared_map::SharedMap,
+    users::User,
 };
 
 use super::settings::{IdentitySettings, UserPolicy};

@@ -9,12 +9,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
-    catalog::{self, Catalog, Name},
-    certificate::Certificate,
+    catalog::{self, Catalog},
+    certificates::Certificate,
     device::Kind,
-    ids::{ClientId, DeviceId},
+    ids::{ClientId, DeviceId, Name},
     policy::{Compiled, Policy},
-    profile::{Profile, Profiles, Role, is_further_client},
+    profiles::{Profile, Profiles, Role, is_further_client},
 };
 use umbel_mqtt::authenticate::{AuthError, ByProfile, Credentials, Identity, Standing};
 use umbel_pki::Bearer;

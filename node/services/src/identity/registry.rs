@@ -5,10 +5,9 @@ use std::sync::Weak;
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
-    catalog::Name,
-    certificate::{Certificate, CertificateId, Status},
-    ids::DeviceId,
-    profile::Profile,
+    certificates::{Certificate, CertificateId, Status},
+    ids::{DeviceId, Name},
+    profiles::Profile,
 };
 use umbel_pki::Bearer;
 

@@ -4,7 +4,7 @@ use rustls::pki_types::CertificateDer;
 use umbel_actors::ports::BoxFuture;
 use umbel_cluster::meta::{Freshness, RevocationStore};
 use umbel_core::{
-    certificate::{Refusal, Revocations, Shown},
+    certificates::{Refusal, Revocations, Shown},
     device::Kind,
     ids::{ClientId, DeviceId},
     time::Timestamp,

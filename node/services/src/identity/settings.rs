@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use umbel_core::{catalog::Name, device::Admission, policy::Policy};
+use umbel_core::{device::Admission, ids::Name, policy::Policy};
 
 #[derive(Default)]
 pub struct IdentitySettings {

@@ -10,8 +10,10 @@ use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
 use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::{
-    catalog::{self, Change, Conditions, Decision, Name, Revise, Verb, decide},
-    certificate::{Certificate, CertificateId, Order, Revocations, Status},
+    catalog::{self, Change, Conditions, Decision, Verb, decide},
+    certificates::{Certificate, CertificateId, Order, Revocations, Status},
+    ids::Name,
+    policy::Revise,
     time::{Tick, Timestamp},
 };
 use umbel_mqtt::{

@@ -4,7 +4,7 @@ use std::{collections::HashSet, mem};
 
 use parking_lot::Mutex;
 use umbel_core::{
-    certificate::{CertificateId, hour},
+    certificates::{CertificateId, hour},
     time::Timestamp,
 };
 

@@ -15,8 +15,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use umbel_core::{
     audit::{Entry, Proof, Refusals, Stamp},
-    catalog::Name,
-    ids::DeviceId,
+    ids::{DeviceId, Name},
 };
 use umbel_mqtt::broker::Asker;
 

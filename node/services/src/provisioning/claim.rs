@@ -11,10 +11,11 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::{Kind, Name, Template},
-    certificate::{Certificate, CertificateId, Status},
+    catalog::Kind,
+    certificates::{Certificate, CertificateId, Status},
+    ids::Name,
     payload,
-    provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX},
+    provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX, TemplateSpec as Template},
     topic::aws::{ProvisioningTopic, Step},
 };
 use umbel_mqtt::broker::{Asker, Provisioned, Provisioning};

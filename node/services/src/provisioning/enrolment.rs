@@ -12,9 +12,8 @@ use tokio::time::sleep;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
     access::Rights,
-    catalog::Name,
     device::{Attributes, ENROLMENT, NotEnrolled, enrolment_note},
-    ids::DeviceId,
+    ids::{DeviceId, Name},
     provisioning::{self, Facts, Refusal, Said},
 };
 use umbel_pki::SigningRequest;

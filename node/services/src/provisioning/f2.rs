@@ -11,11 +11,10 @@ use tokio::{
 };
 use umbel_actors::{CertificateError, ControllerStore, Refused, ports::BoxFuture};
 use umbel_core::{
-    certificate::{Certificate, Expect, KeyKind, Status},
-    controller::{CONTROLLER_TYPE, Change, IssuedCertificate, Key, Mac, Record},
-    device::{Admission, Presence},
+    certificates::{Certificate, Expect, KeyKind, Status},
+    controllers::{CONTROLLER_TYPE, Change, IssuedCertificate, Key, Mac, Record},
+    device::{self, Admission, Presence},
     ids::ShardId,
-    profile,
     time::Timestamp,
 };
 use umbel_pki::{Period, pem};
@@ -126,7 +125,7 @@ impl F2Issuer {
         let said = &known.record.attributes;
         let is_controller = match said
             .free
-            .get(profile::ATTRIBUTE)
+            .get(device::PROFILE_ATTRIBUTE)
             .or(said.device_type.as_ref())
         {
             Some(what) => what == CONTROLLER_TYPE,

@@ -10,11 +10,10 @@ use std::{net::IpAddr, sync::Arc};
 use rustls::pki_types::CertificateDer;
 use umbel_actors::{CertificateError, ports::BoxFuture};
 use umbel_core::{
-    catalog::{Recipe, Template},
-    certificate::{BY_FIRST_CONNECT, Certificate, Conflict, Expect, Status, registered},
+    certificates::{BY_FIRST_CONNECT, Certificate, Conflict, Expect, Status, registered},
     device::Kind,
     ids::DeviceId,
-    provisioning,
+    provisioning::{self, Recipe, TemplateSpec as Template},
 };
 use umbel_mqtt::broker::Asker;
 use umbel_pki::{certificate_id, template_parameters};
@@ -257,10 +256,7 @@ impl Reception for Counter {
         Some(refusal.why)
     }
 
-    fn sites_of(
-        &self,
-        chain: &[CertificateDer<'_>],
-    ) -> Result<Vec<umbel_core::catalog::Name>, String> {
+    fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<umbel_core::ids::Name>, String> {
         let office = self.0.upgrade().ok_or("this node is stopping")?;
         office.issuer.signers.sites_of(chain)
     }

@@ -12,8 +12,8 @@ use rustls::RootCertStore;
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 use umbel_core::{
-    catalog::Name,
-    certificate::CertificateId,
+    certificates::CertificateId,
+    ids::Name,
     provisioning::{HOOK_ANSWER_BYTES_MAX, NotAllowed, allowed, hook_name},
 };
 use umbel_mqtt::broker::Asker;

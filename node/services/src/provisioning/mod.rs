@@ -18,10 +18,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use umbel_core::{
-    catalog::{Kind, Name, Template},
-    certificate::{BY_CLAIM, Certificate},
-    ids::DeviceId,
-    provisioning::{Described, Said},
+    catalog::Kind,
+    certificates::{BY_CLAIM, Certificate},
+    ids::{DeviceId, Name},
+    provisioning::{Described, Said, TemplateSpec as Template},
 };
 
 use self::{audit::Journal, error::Refusal, rate_limit::Pace};

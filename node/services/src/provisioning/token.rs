@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{certificate::CertificateId, time::Timestamp};
+use umbel_core::{certificates::CertificateId, time::Timestamp};
 
 use crate::catalog::Sealer;
 

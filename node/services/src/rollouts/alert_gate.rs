@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep};
 use umbel_actors::FleetRouter;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    alert::{Listing, State},
-    catalog::Name,
+    alerts::{Listing, State},
+    ids::Name,
 };
 
 /// How long a gate waits for an evaluation that is later than the stage before it. A rule that is evaluated more rarely counts

@@ -17,9 +17,9 @@ use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     backoff::{Backoff, Jitter},
     catalog::{Change, Conditions, Kind, Tags, Verb},
-    execution::{Status, jobs},
-    rollout::{
-        Canaries, Order, Rollout, Rollouts, State, Steer, Step, TokenBucket, next_step, spread,
+    rollouts::{
+        Canaries, Order, ReleaseLimiter, Rollout, Rollouts, State, Steer, Step, execution::Status,
+        jobs, next_step, spread,
     },
 };
 
@@ -47,7 +47,7 @@ pub(super) struct Driver {
 /// What is remembered of a rollout between two looks.
 #[derive(Default)]
 struct Memory {
-    bucket: TokenBucket,
+    bucket: ReleaseLimiter,
     canaries: Canaries,
     /// Asks others about the gate, and gives the order that follows.
     check: Option<AbortOnDropHandle<()>>,

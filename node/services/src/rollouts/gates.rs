@@ -10,9 +10,11 @@ use umbel_actors::{Filter, FleetRouter};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     device::Presence,
-    execution::{Counts, Status},
     query::Query,
-    rollout::{Rollout, Steer},
+    rollouts::{
+        Rollout, Steer,
+        execution::{Counts, Status},
+    },
 };
 use umbel_web::{Bounds, Web};
 

@@ -15,9 +15,9 @@ use umbel_actors::{
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Change, Decision, Fault, Rejected, decide},
-    configuration::resources,
+    configurations::resources,
     device::ShadowFields,
-    rollout::Rollouts,
+    rollouts::Rollouts,
     time::Timestamp,
 };
 

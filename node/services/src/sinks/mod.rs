@@ -7,9 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::Name,
-    ids::NodeId,
-    sink::{DeadLetter, Status},
+    ids::{Name, NodeId},
+    sinks::{DeadLetter, Status},
 };
 
 use self::rpc::{DeleteDeadLetters, GetSinkStatuses, ListDeadLetters, RetryDeadLetters};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use umbel_actors::responses;
 use umbel_core::{
-    catalog::Name,
-    sink::{DeadLetter, Status},
+    ids::Name,
+    sinks::{DeadLetter, Status},
 };
 
 use crate::cluster::{

@@ -15,10 +15,10 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Change, Decision, Fault, Kind, Name, Rejected, Resource, decide},
-    ids::{NodeId, ShardId},
+    catalog::{Change, Decision, Fault, Kind, Rejected, Resource, decide},
+    ids::{Name, NodeId, ShardId},
     message::Message,
-    sink::Sink,
+    sinks::Sink,
     time::Timestamp,
 };
 use umbel_mqtt::broker::{Broker, PublishRefused};

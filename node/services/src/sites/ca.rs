@@ -3,8 +3,9 @@
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::json;
 use umbel_core::{
-    catalog::{Change, Conditions, Kind, Name, Rejected, Verb},
-    certificate::CertificateId,
+    catalog::{Change, Conditions, Kind, Rejected, Verb},
+    certificates::CertificateId,
+    ids::Name,
     time::Timestamp,
 };
 use umbel_pki::{

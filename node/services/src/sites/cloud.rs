@@ -7,7 +7,7 @@ use umbel_actors::{
     Refused,
     sites::{Party, Verdict},
 };
-use umbel_core::site_sync::{Digest, End, Item, Pace};
+use umbel_core::sites::{Digest, End, Item, Pace};
 use umbel_pki::certificate_id;
 
 use super::{

@@ -1,4 +1,4 @@
-//! Commands that the cloud sends to the devices of a site. The rules are in [`umbel_core::execution`].
+//! Commands that the cloud sends to the devices of a site. The rules are in [`umbel_core::rollouts::execution`].
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,8 @@ use umbel_actors::{
     rollouts::{Listing, Of, SiteListing},
 };
 use umbel_core::{
-    execution::{Execution, Key, Rejection, Request, SiteCommand, SiteReport, Status},
     ids::ClientId,
+    rollouts::execution::{Execution, Key, Rejection, Request, SiteCommand, SiteReport, Status},
     time::Timestamp,
 };
 

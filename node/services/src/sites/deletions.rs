@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use umbel_actors::{KvStore, Refused};
 use umbel_core::{
     access::{Reach, Verb},
-    event::Filter,
+    events::Filter,
     query::Query,
-    site_sync::End,
+    sites::End,
     time::Timestamp,
 };
 

@@ -10,7 +10,7 @@ use umbel_actors::sites::{Change, Party, Task, Ticket, Verdict};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     device::LastError,
-    site_sync::{Cloud, End, Greeting, Item, Link, Role},
+    sites::{Cloud, End, Greeting, Item, Link, Role},
     time::Timestamp,
 };
 

@@ -7,7 +7,7 @@ use umbel_actors::{Refused, SiteStore, ports::BoxFuture};
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Rejected, Verb},
-    site_sync::{Backlog, Cloud, End, Invitation, Link, Pace, Role},
+    sites::{Backlog, Cloud, End, Invitation, Link, Pace, Role},
     time::Timestamp,
 };
 use umbel_pki::{has_signed, load_certificates, pem};

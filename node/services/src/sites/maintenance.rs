@@ -12,7 +12,7 @@ use umbel_actors::{
     sites::{Party, Task},
     tasks::{self, Next, TaskError, TaskHandle},
 };
-use umbel_core::site_sync::{Backlog, Cloud, End, Link, Role};
+use umbel_core::sites::{Backlog, Cloud, End, Link, Role};
 
 use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use umbel_core::{
-    site_sync::{Backlog, Link},
+    sites::{Backlog, Link},
     time::Timestamp,
 };
 

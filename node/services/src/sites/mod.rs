@@ -1,4 +1,4 @@
-//! Sites that run a cluster of their own, and the cloud that they join. The rules are [`umbel_core::site_sync`], the rows are
+//! Sites that run a cluster of their own, and the cloud that they join. The rules are [`umbel_core::sites`], the rows are
 //! the owners' ([`SiteStore`]), and this is what goes between the two clusters.
 //!
 //! The site dials ([`exchange`], [`dialer`]) and any node of the cloud answers ([`cloud`]), in calls that may all be repeated

@@ -6,8 +6,8 @@ use thiserror::Error;
 use umbel_actors::Refused;
 use umbel_core::{
     access::Reach,
-    event::Filter,
-    site_sync::{Backlog, Link},
+    events::Filter,
+    sites::{Backlog, Link},
 };
 
 use crate::{catalog, certificates};

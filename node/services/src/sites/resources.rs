@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 use umbel_actors::sites::Party;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
-    catalog::{Authority, Change, Conditions, Kind, Name, Resource, Verb, mirror},
-    site_sync::{Clash, Conflict, End, Item, Side, Why},
+    catalog::{Change, Conditions, Kind, Resource, Verb, mirror},
+    ids::Name,
+    provisioning::Authority,
+    sites::{Clash, Conflict, End, Item, Side, Why},
     time::Timestamp,
 };
 use umbel_pki::{certificate_id, load_certificates, pem};

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
-    catalog::Name,
     device::LastError,
-    event::{EventId, Filter, Part, PersonId},
-    execution::{self, Command, Delivery, Execution, Invocation, SiteCommand, Source, Task},
-    ids::{ClientId, DeviceId, ShardId},
-    site_sync::{Greeting, Item, Pace, Replica},
+    events::{Filter, Part},
+    ids::{ClientId, DeviceId, EventId, Name, PersonId, ShardId},
+    rollouts::execution::{
+        self, Command, Delivery, Execution, Invocation, SiteCommand, Source, Task,
+    },
+    sites::{Greeting, Item, Pace, Replica},
     time::Timestamp,
 };
 

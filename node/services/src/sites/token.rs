@@ -5,7 +5,7 @@ use hyper::Uri;
 use rand::Rng as _;
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
-use umbel_core::{catalog::Name, site_sync::Digest};
+use umbel_core::{ids::Name, sites::Digest};
 
 use super::model::LinkError;
 use crate::users::Secret;

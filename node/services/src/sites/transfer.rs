@@ -12,12 +12,13 @@ use umbel_actors::{
     sites::{Change, Incoming, Party, Ticket, Verdict},
 };
 use umbel_core::{
-    access::{Grant, Rights},
+    access::Rights,
     catalog::Kind,
+    escalation::Grant,
     ids::DeviceId,
-    list_sync::ListId,
+    lists::ListId,
     shadow::ShadowKind,
-    site_sync::{End, Item, Replica, content},
+    sites::{End, Item, Replica, content},
 };
 
 use super::{SiteService, model::LinkError};

@@ -6,9 +6,9 @@ use futures_util::{StreamExt as _, future::try_join_all, stream};
 use serde_json::{Value, json};
 use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::Party};
 use umbel_core::{
-    event::{Confidence, Data, Event, Outcome, Part},
+    events::{Confidence, Data, Event, Outcome, Part},
     ids::{DeviceId, ShardId},
-    site_sync::{Clash, Conflict, End, Item, Side, Why},
+    sites::{Clash, Conflict, End, Item, Side, Why},
     time::Timestamp,
 };
 

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
-    certificate::CertificateId,
-    event::Part,
-    execution::{SiteCommand, SiteReport},
+    certificates::CertificateId,
+    events::Part,
     ids::{ClientId, DeviceId},
-    site_sync::{Digest, Greeting},
+    rollouts::execution::{SiteCommand, SiteReport},
+    sites::{Digest, Greeting},
     time::Timestamp,
 };
 use umbel_storage::codec;

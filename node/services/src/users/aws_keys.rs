@@ -4,8 +4,10 @@
 //! twice: as a hash, like every token, and sealed with the key of the cluster. Others stay unreadable.
 
 use umbel_core::{
-    catalog::{Fault, Kind, Name, Rejected, Token, Verb, members},
-    json::{Json, write_value},
+    catalog::{Fault, Kind, Rejected, Verb},
+    ids::Name,
+    json::{Json, members, write_value},
+    users::Token,
 };
 
 use super::{

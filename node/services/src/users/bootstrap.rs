@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    catalog::{Change, Conditions, Kind, Name, Rejected, User, Verb},
-    people::secret::Purpose,
+    catalog::{Change, Conditions, Kind, Rejected, Verb},
+    ids::Name,
+    users::{User, secret::Purpose},
 };
 
 use super::{

@@ -14,9 +14,11 @@ use ring::digest::{SHA256, digest};
 use tokio::{sync::watch, time::timeout};
 use umbel_core::{
     access::Rights,
-    catalog::{Catalog, Kind, Name, Resource, Session, Token, User},
+    catalog::{Catalog, Kind, Resource},
+    ids::Name,
     shared_map::SharedMap,
     time::Timestamp,
+    users::{Session, Token, User},
 };
 
 use crate::access::{Principal, Proof};

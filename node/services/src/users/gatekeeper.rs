@@ -5,10 +5,7 @@ use std::{borrow::Cow, fmt, net::IpAddr, path::Path, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{
-    catalog::{Fault, Name},
-    time::Timestamp,
-};
+use umbel_core::{catalog::Fault, ids::Name, time::Timestamp};
 
 use crate::{access::Principal, catalog::Refused};
 

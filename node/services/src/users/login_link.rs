@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fs, io, path::Path, time::Duration};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
-use umbel_core::{catalog::Name, time::Timestamp};
+use umbel_core::{ids::Name, time::Timestamp};
 
 use super::{
     UserService,

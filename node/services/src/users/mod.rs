@@ -31,9 +31,10 @@ use umbel_actors::{
 use umbel_cluster::meta::{Freshness, Source};
 use umbel_core::{
     access::Rights,
-    catalog::{Catalog, Change, Kind, Name, Outcome},
-    people::secret::{self, Purpose, RANDOM},
+    catalog::{Catalog, Change, Kind, Outcome},
+    ids::Name,
     time::Timestamp,
+    users::secret::{self, Purpose, RANDOM},
 };
 
 use self::{

@@ -7,8 +7,8 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_core::{
-    people::{Delays, Guesser},
     time::Tick,
+    users::{Delays, Guesser},
 };
 
 use super::password_hashes::{Busy, Hashes};

@@ -1,10 +1,11 @@
 //! What becomes of a change before it goes anywhere: secrets leave as hashes, new tokens get theirs, certificates are read.
 
 use umbel_core::{
-    catalog::{Change, Kind, Name, Resource, SHOWN, Token, User, Verb, members},
-    json::{Json, Members, write_value},
-    people::secret::Purpose,
+    catalog::{Change, Kind, Resource, SHOWN, Verb},
+    ids::Name,
+    json::{Json, Members, members, write_value},
     time::Timestamp,
+    users::{Token, User, secret::Purpose},
 };
 use umbel_pki::{check_credentials, password::HASH_PREFIX};
 

@@ -6,15 +6,13 @@ use rand::{Rng as _, distr::Alphanumeric};
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    catalog::{
-        Change, Conditions, Fault, IDLE_MAX, Kind, LIFE_MAX, Name, Outcome, Rejected,
-        SIGNED_ON_MAX, Session as Stored, Tags, Verb,
-    },
-    people::{
-        password,
+    catalog::{Change, Conditions, Fault, Kind, Outcome, Rejected, Tags, Verb},
+    ids::Name,
+    time::Timestamp,
+    users::{
+        IDLE_MAX, LIFE_MAX, SIGNED_ON_MAX, Session as Stored, password,
         secret::{self, Purpose},
     },
-    time::Timestamp,
 };
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use rustls::RootCertStore;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 
 use super::gatekeeper::Secret;
 

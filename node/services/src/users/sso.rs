@@ -3,7 +3,8 @@
 
 use umbel_core::{
     access::Rights,
-    catalog::{Kind, Name, Rejected, Verb},
+    catalog::{Kind, Rejected, Verb},
+    ids::Name,
     json::{Json, Members, write_value},
 };
 

@@ -10,9 +10,11 @@ use parking_lot::Mutex;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     access::{Area, Reach, Verb as May},
-    catalog::{Conditions, Decision, IDLE_MAX, Name, Rejected, Verb, decide, gone_with},
+    catalog::{Conditions, Decision, Rejected, Verb, decide, gone_with},
     cluster,
+    ids::Name,
     time::{Tick, Timestamp},
+    users::IDLE_MAX,
 };
 
 use super::{

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
-use umbel_core::{catalog::Name, time::Timestamp};
+use umbel_core::{ids::Name, time::Timestamp};
 
 use super::{Records, directory::Directory};
 

@@ -18,10 +18,9 @@ use tokio::{
     time::sleep,
 };
 use umbel_core::{
-    catalog::Name,
-    ids::{ClientId, ShardId},
+    ids::{ClientId, Name, ShardId},
     message::{Message, Properties, Qos},
-    sink::{Bridge, Mapping, Target},
+    sinks::{Bridge, Mapping, Target},
     topic::{device_scope, mix},
 };
 
@@ -299,7 +298,7 @@ mod tests {
     };
     use umbel_core::{
         ids::NodeId,
-        sink::{Address, Sink, SpoolLimits, WhenFull},
+        sinks::{Address, Sink, SpoolLimits, WhenFull},
         time::Timestamp,
         topic::{Filter as TopicFilter, Limits},
     };

@@ -14,10 +14,9 @@ use rumqttc::{
 };
 use rustls::ClientConfig;
 use umbel_core::{
-    catalog::Name,
-    ids::ClientId,
+    ids::{ClientId, Name},
     message::Message,
-    sink::{Address, Bridge},
+    sinks::{Address, Bridge},
 };
 
 pub(crate) use self::{inbound::receive, outbound::Outbound};

@@ -16,8 +16,8 @@ use rumqttc::{
 use rustls::ClientConfig;
 use tokio::time::timeout;
 use umbel_core::{
-    catalog::Name,
-    sink::{Bridge, Mapping},
+    ids::Name,
+    sinks::{Bridge, Mapping},
 };
 
 use super::{REQUESTS_MAX, VIA, explain, options};

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tokio_postgres::{Client, Config, Error, NoTls, config::SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
-use umbel_core::sink::Postgres;
+use umbel_core::sinks::Postgres;
 
 use self::{names::Names, partitions::Partitions, schema::Tables};
 use crate::{

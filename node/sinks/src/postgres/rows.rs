@@ -9,7 +9,7 @@ use tokio_postgres::{
     Error,
     types::{ToSql, Type},
 };
-use umbel_core::{stream::Report, time::Timestamp};
+use umbel_core::{streams::Report, time::Timestamp};
 
 use super::Database;
 use crate::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio_postgres::{Client, Error, Row, types::Type};
-use umbel_core::sink::Postgres;
+use umbel_core::sinks::Postgres;
 
 use super::explain;
 

@@ -1,5 +1,9 @@
 use futures_util::future::{BoxFuture, pending};
-use umbel_core::{catalog::Name, ids::NodeId, message::Message, time::Timestamp};
+use umbel_core::{
+    ids::{Name, NodeId},
+    message::Message,
+    time::Timestamp,
+};
 
 use super::*;
 use crate::host::{NotPublished, Opened};

@@ -23,7 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use umbel_core::sink::WhenFull;
+use umbel_core::sinks::WhenFull;
 
 use self::files::{Cursor, HEADER_BYTES};
 

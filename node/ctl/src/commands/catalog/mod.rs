@@ -17,7 +17,8 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use tokio::time::sleep;
 use umbel_core::{
-    catalog::{Kind, Name, Rejected, document::Document},
+    catalog::{Kind, Rejected, document::Document},
+    ids::Name,
     json::{Json, Members, write_value},
 };
 

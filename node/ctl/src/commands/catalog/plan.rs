@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use umbel_core::{
     catalog::{
         Catalog, Change, Conditions, Decision, Kind, Rejected, Resource, Verb, decide,
-        document::Document, members,
+        document::Document,
     },
-    json::Json,
+    json::{Json, members},
     time::Timestamp,
 };
 

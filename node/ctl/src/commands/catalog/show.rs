@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use similar::TextDiff;
-use umbel_core::{configuration::Version, json::Json};
+use umbel_core::{configurations::Version, json::Json};
 
 use super::{
     super::{

@@ -16,7 +16,7 @@ use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, SigningRequest};
 
 use super::device_list::{self, Row};

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use serde_json::json;
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{Authority, CERTIFICATE_FILE, Issued, KEY_FILE, NewKey, Signer, SigningRequest};
 
 pub use super::ca_args::CaArgs;

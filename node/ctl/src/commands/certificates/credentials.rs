@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use serde_json::{Value, json};
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{Authority, CERTIFICATE_FILE, DeviceKey, SigningRequest, write_certificate};
 
 use crate::{

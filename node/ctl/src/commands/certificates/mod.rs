@@ -10,7 +10,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::{certificate::CertificateId, time::Timestamp};
+use umbel_core::{certificates::CertificateId, time::Timestamp};
 
 use self::credentials::{CredentialArgs, Request};
 use super::{

@@ -11,9 +11,12 @@ use std::{
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     catalog::Kind,
-    execution::{ABSENT, Status},
-    rollout::Outcome,
+    rollouts::{
+        Outcome,
+        execution::{ABSENT, Status},
+    },
 };
 
 pub(super) use self::send::{CommandArgs, CommandVerb, RunOptions};
@@ -276,7 +279,12 @@ async fn follow(
     is_over: impl Fn(&Value) -> bool,
     line: impl Fn(&Value) -> String,
 ) -> Result<Value, Failure> {
-    let (mut pause, mut failures, mut told) = (PAUSE_MAX / 16, 0, String::new());
+    let backoff = Backoff {
+        first: PAUSE_MAX / 16,
+        max: PAUSE_MAX,
+        jitter: Jitter::None,
+    };
+    let (mut polls, mut failures, mut told) = (0, 0, String::new());
     let mut found = client.get(path, &[]).await?;
     while !is_over(&found) {
         let now = line(&found);
@@ -284,8 +292,8 @@ async fn follow(
             drop(writeln!(stderr(), "{}", plain(&now)));
             told = now;
         }
-        tokio::time::sleep(pause).await;
-        pause = PAUSE_MAX.min(pause * 2);
+        tokio::time::sleep(backoff.delay(polls, 0)).await;
+        polls += 1;
         match client.get(path, &[]).await {
             Ok(next) => (found, failures) = (next, 0),
             Err(

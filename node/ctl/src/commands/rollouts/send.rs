@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use umbel_core::{execution::Status, json::Json};
+use umbel_core::{json::Json, rollouts::execution::Status};
 
 use super::{
     follow,

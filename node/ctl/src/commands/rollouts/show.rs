@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde_json::Value;
-use umbel_core::execution::Status;
+use umbel_core::rollouts::execution::Status;
 
 use crate::commands::{
     show::{Style, cell, items, text},

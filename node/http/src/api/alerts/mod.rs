@@ -12,8 +12,10 @@ use tokio::time::sleep;
 use umbel_actors::Refused;
 use umbel_core::{
     access::Reach,
-    alert::{self, Listing},
-    catalog::{Change, Conditions, Kind, Name, Tags, Verb, members},
+    alerts::{self, Listing},
+    catalog::{Change, Conditions, Kind, Tags, Verb},
+    ids::Name,
+    json::members,
     time::{Timestamp, parse_span},
 };
 use umbel_services::access::{Principal, Scope};
@@ -243,7 +245,7 @@ async fn silence(
     for _ in 0..LOOKS.1 {
         if !matches!(
             alert.state(),
-            alert::State::Firing | alert::State::Acknowledged
+            alerts::State::Firing | alerts::State::Acknowledged
         ) {
             break;
         }
@@ -282,7 +284,7 @@ async fn unsilence(
         let stored = read(&context, |catalog| {
             catalog.get(Kind::Silence, name).cloned()
         })?;
-        Some((alert::Silence::of(name, &stored)?, stored.revision))
+        Some((alerts::Silence::of(name, &stored)?, stored.revision))
     });
     let (silence, revision) =
         found.ok_or_else(|| conflict("the alert is not silenced".to_owned()))?;
@@ -388,13 +390,13 @@ async fn test(
     Ok(Json(tested.into()))
 }
 
-fn states(word: &str) -> Result<Vec<alert::State>, Problem> {
-    let is_meant = |state: &alert::State| {
+fn states(word: &str) -> Result<Vec<alerts::State>, Problem> {
+    let is_meant = |state: &alerts::State| {
         word == "all"
             || word == state.as_str()
-            || (word == "open" && *state != alert::State::Resolved)
+            || (word == "open" && *state != alerts::State::Resolved)
     };
-    let states: Vec<_> = alert::State::ALL.into_iter().filter(is_meant).collect();
+    let states: Vec<_> = alerts::State::ALL.into_iter().filter(is_meant).collect();
     if states.is_empty() {
         let detail =
             "`state` must be all, open, pending, firing, acknowledged, silenced or resolved";
@@ -410,7 +412,7 @@ fn paged(
     scope: &Scope,
 ) -> Result<Listing, Problem> {
     let name = value.map(Name::parse).transpose();
-    let wrong = |error: umbel_core::catalog::NameError| {
+    let wrong = |error: umbel_core::ids::NameError| {
         Problem::invalid(format!("query:{parameter}"), "malformed", error.to_string())
     };
     Ok(Listing {
@@ -437,7 +439,7 @@ fn within(scope: &Scope) -> Result<Listing, Problem> {
     })
 }
 
-async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert, Problem> {
     let listing = Listing {
         alert: Some(id),
         ..within(scope)?
@@ -454,7 +456,7 @@ async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert,
         .ok_or_else(|| Problem::not_found("alert", &id.to_string()))
 }
 
-async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alert::Alert, Problem> {
+async fn to_change(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert, Problem> {
     let alert = find(context, scope, id).await?;
     if !alert.is_within(&scope.0, true) {
         let detail = "this alert is about the cluster: use credentials without a device scope";

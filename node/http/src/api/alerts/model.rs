@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use umbel_core::alert;
+use umbel_core::alerts;
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 
@@ -81,8 +81,8 @@ pub(crate) struct AlertStep {
     detail: Option<String>,
 }
 
-impl From<alert::Alert> for Alert {
-    fn from(alert: alert::Alert) -> Self {
+impl From<alerts::Alert> for Alert {
+    fn from(alert: alerts::Alert) -> Self {
         let state = alert.state().as_str();
         let evidence = alert.evidence;
         let (cause, cause_detail) = evidence.cause.unzip();
@@ -103,7 +103,7 @@ impl From<alert::Alert> for Alert {
             description: alert.description,
             count: evidence.count,
             population: evidence.population,
-            cause: cause.map(alert::Cause::as_str),
+            cause: cause.map(alerts::Cause::as_str),
             cause_detail,
             examples: evidence.examples,
             query: evidence.query,
@@ -190,8 +190,8 @@ pub(crate) struct Delivery {
     error: Option<String>,
 }
 
-impl From<alert::Delivery> for Delivery {
-    fn from(delivery: alert::Delivery) -> Self {
+impl From<alerts::Delivery> for Delivery {
+    fn from(delivery: alerts::Delivery) -> Self {
         Self {
             id: delivery.id,
             channel: delivery.channel.into(),

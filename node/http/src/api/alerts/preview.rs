@@ -5,8 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use umbel_core::{
     access::{self, Area, Reach},
-    alert::{Finding, Level, Rule},
-    catalog::{Change, Conditions, Decision, Kind, Name, Verb, decide},
+    alerts::{Finding, Level, Rule},
+    catalog::{Change, Conditions, Decision, Kind, Verb, decide},
+    escalation,
+    ids::Name,
 };
 use umbel_services::access::{Grantor, Principal};
 use utoipa::ToSchema;
@@ -149,7 +151,7 @@ async fn validate(
         by: principal.name.to_string(),
     };
     let services = &context.services;
-    Grantor::new(services, &principal.rights).check(access::Grant::Change(&change))?;
+    Grantor::new(services, &principal.rights).check(escalation::Grant::Change(&change))?;
     let refused = |why| problem(why, &Conditions::default());
     let change = services
         .catalog

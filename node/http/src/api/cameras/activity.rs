@@ -13,8 +13,9 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    camera::{self, THUMBNAIL},
-    event::{Confidence, Event, EventId, Filter},
+    cameras::{self, THUMBNAIL},
+    events::{Confidence, Event, Filter},
+    ids::EventId,
     time::Timestamp,
 };
 use umbel_services::{
@@ -174,7 +175,7 @@ pub(super) async fn list(
     let names = devices.iter().flatten().map(|one| {
         (
             one.id.as_str(),
-            camera::name(one.id.as_str(), &one.record.attributes),
+            cameras::name(one.id.as_str(), &one.record.attributes),
         )
     });
     let names: BTreeMap<_, _> = names.collect();

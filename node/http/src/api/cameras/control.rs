@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::sleep;
 use umbel_core::{
-    camera,
+    cameras,
     device::Presence,
     json::{Json as Member, Members},
 };
@@ -103,7 +103,7 @@ pub(super) async fn set_mode(
 
 /// A shadow knows only seconds, and within one the camera has the last word. So an order that follows a report waits for the next.
 async fn after_last_report(context: &Context, id: &str) {
-    let Some(id) = camera::id(id) else { return };
+    let Some(id) = cameras::id(id) else { return };
     let shadow = shadow(context, &id).await.unwrap_or_default();
     let reported = shadow.pointer("/metadata/reported/mode/timestamp");
     let now = context.services.clock.wall();
@@ -185,13 +185,13 @@ pub(super) async fn settings(
     let shadow = shadow(&context, &id).await?;
     let desired = body::members(shadow.pointer("/state/desired").unwrap_or(&Value::Null));
     let profile = read(&context, |catalog| {
-        catalog.profile(&camera::PROFILE.parse().ok()?)
+        catalog.profile(&cameras::PROFILE.parse().ok()?)
     });
     let command = profile
         .as_ref()
         .and_then(|profile| profile.command("settings"));
     let command =
-        command.ok_or_else(|| Problem::not_found("profile with settings", camera::PROFILE))?;
+        command.ok_or_else(|| Problem::not_found("profile with settings", cameras::PROFILE))?;
     Ok(Json(CameraSettings {
         success: true,
         settings: Member::Object(command.effective(&desired)).into(),
@@ -218,7 +218,7 @@ async fn order(
     let ordered = ordered.await.map_err(|refused| ours(refused.into()))?;
     let (published, execution) =
         ordered.map_err(|why| Problem::new(Kind::InvalidRequest).with_detail(why.message))?;
-    let name = camera::name(id.as_str(), &camera.record.attributes);
+    let name = cameras::name(id.as_str(), &camera.record.attributes);
     let pending_site = execution.site().map(str::to_owned);
     let message = match (camera.record.presence == Presence::Online, command) {
         _ if pending_site.is_some() => {

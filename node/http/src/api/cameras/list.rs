@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 use umbel_actors::DeviceView;
 use umbel_core::{
-    camera,
+    cameras,
     device::Presence,
     ids::DeviceId,
     shadow::{Origin, Reply, Request, ShadowKind, Verb},
@@ -139,7 +139,7 @@ impl Camera {
         let came_or_went = session.map_or(record.since, |session| session.connected_at);
         Self {
             id: device.id.as_str().to_owned(),
-            name: camera::name(device.id.as_str(), attributes).to_owned(),
+            name: cameras::name(device.id.as_str(), attributes).to_owned(),
             ip: fact("network.ip_address"),
             status: mode(shadow, came_or_went)
                 .unwrap_or("unknown")

@@ -7,8 +7,9 @@ use axum::{
 };
 use serde::Deserialize;
 use umbel_core::{
-    camera::{self, KEY, THUMBNAIL},
-    event::{Event, EventId, Filter},
+    cameras::{self, KEY, THUMBNAIL},
+    events::{Event, Filter},
+    ids::EventId,
     json::shown,
 };
 use umbel_services::{access::Scope, events::EventService};
@@ -56,7 +57,7 @@ pub(super) fn address(what: &str, event: &EventId) -> String {
 }
 
 fn segments(event: &Event) -> Vec<(u64, &str)> {
-    camera::segments(event.known.attachments.keys().map(String::as_str))
+    cameras::segments(event.known.attachments.keys().map(String::as_str))
 }
 
 pub(super) fn has_recording(event: &Event) -> bool {
@@ -176,7 +177,7 @@ pub(super) async fn playlist(
         .then(|| address("key", &known.id) + &whose);
     let folder = address("segment", &known.id);
     let segments = segments(&event).into_iter();
-    let text = camera::playlist(
+    let text = cameras::playlist(
         key.as_deref(),
         segments.map(|(number, _)| format!("{folder}/{number}.ts{whose}")),
     );

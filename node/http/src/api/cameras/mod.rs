@@ -7,7 +7,7 @@ mod list;
 mod media;
 
 use umbel_actors::{DeviceView, Filter};
-use umbel_core::{camera, ids::DeviceId, query::Query};
+use umbel_core::{cameras, ids::DeviceId, query::Query};
 use umbel_services::access::Scope;
 
 use super::{
@@ -44,19 +44,19 @@ pub(super) fn is_route(path: &str) -> bool {
 /// The cameras that a right reaches to.
 fn cameras(scope: &Scope) -> Filter {
     scope.narrow(Filter {
-        query: Some(Query::parse(camera::QUERY).expect("it is a query")),
+        query: Some(Query::parse(cameras::QUERY).expect("it is a query")),
         ..Filter::default()
     })
 }
 
 /// The id of a camera in any case.
 fn id(said: &str) -> Result<DeviceId, Problem> {
-    camera::id(said).ok_or_else(|| Problem::not_found("camera", &umbel_core::json::shown(said)))
+    cameras::id(said).ok_or_else(|| Problem::not_found("camera", &umbel_core::json::shown(said)))
 }
 
 /// A camera that a right leaves out looks the same as one that is not there.
 async fn camera(context: &Context, scope: &Scope, id: &DeviceId) -> Result<DeviceView, Problem> {
     let device = context.services.devices.get(id).await?;
-    let camera = device.filter(|one| scope.has(one) && camera::is_camera(&one.record.attributes));
+    let camera = device.filter(|one| scope.has(one) && cameras::is_camera(&one.record.attributes));
     camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
 }

@@ -3,10 +3,7 @@
 use axum::{Json, extract::State};
 use serde::Serialize;
 use serde_json::Value;
-use umbel_core::{
-    catalog::{Kind, Name},
-    policy::built_in,
-};
+use umbel_core::{catalog::Kind, ids::Name, policy::built_in};
 use utoipa::ToSchema;
 
 use super::read;

@@ -1,6 +1,6 @@
 //! What the configuration of this node defines beside the catalog, or in its place.
 
-use umbel_core::catalog::{Kind, Name};
+use umbel_core::{catalog::Kind, ids::Name};
 use umbel_services::catalog::Configured;
 
 use super::{

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{
-    access::Verb,
-    catalog::{Kind, Name},
-};
+use umbel_core::{access::Verb, catalog::Kind, ids::Name};
 use umbel_services::access::Scope;
 
 use super::{super::Context, model::AnyResource};

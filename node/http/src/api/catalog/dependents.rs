@@ -4,8 +4,11 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::Filter as DeviceFilter;
 use umbel_core::{
     access::{Area, Reach, Rights, Verb},
-    catalog::{Authority, DEPENDENTS_MAX, Kind, Name, Versions},
-    certificate::{CertificateId, Filter, Status},
+    catalog::{DEPENDENTS_MAX, Kind},
+    certificates::{CertificateId, Filter, Status},
+    ids::Name,
+    policy::Versions,
+    provisioning::Authority,
     query::Query,
 };
 use umbel_pki::certificate_id;

@@ -2,7 +2,9 @@
 
 use axum::http::HeaderMap;
 use umbel_core::{
-    catalog::{Conditions, Kind, Name, Tags},
+    catalog::{Conditions, Kind, Tags},
+    ids::Name,
+    json::escape_token,
     json::{Json, Members},
     spelling::nearest,
 };
@@ -86,7 +88,7 @@ fn check_members(members: &Members) -> Result<(), Problem> {
         || "the settings of a resource belong in `spec`".to_owned(),
         |meant| format!("did you mean `{meant}`?"),
     );
-    let pointer = format!("#/{}", body::escaped(foreign));
+    let pointer = format!("#/{}", escape_token(foreign));
     Err(Problem::invalid(
         pointer,
         "unknown",

@@ -22,7 +22,10 @@ use axum::{
 };
 use bytes::Bytes;
 use serde::Deserialize;
-use umbel_core::catalog::{Catalog, Conditions, Kind, Name, Rejected, Resource, Verb};
+use umbel_core::{
+    catalog::{Catalog, Conditions, Kind, Rejected, Resource, Verb},
+    ids::Name,
+};
 use umbel_services::{
     access::{Scope, visibility},
     catalog::Refused,

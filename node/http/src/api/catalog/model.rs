@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use umbel_core::catalog::{Kind, Name, Resource};
+use umbel_core::{
+    catalog::{Kind, Resource},
+    ids::Name,
+};
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 

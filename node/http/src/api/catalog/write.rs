@@ -9,8 +9,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_core::{
-    access::{Grant, Rights},
-    catalog::{Change, Conditions, Decision, Kind, Name, Outcome, Rejected, Verb, decide},
+    access::Rights,
+    catalog::{Change, Conditions, Decision, Kind, Outcome, Rejected, Verb, decide},
+    escalation::Grant,
+    ids::Name,
 };
 use umbel_services::{
     access::{Grantor, Principal},

@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 use umbel_pki::revocation_list_pem;
 use umbel_services::certificates::Unsigned;
 

@@ -2,7 +2,7 @@
 
 use axum::{extract::State, http::StatusCode, response::Response};
 use umbel_core::{
-    certificate::{Filter, UNKNOWN_END},
+    certificates::{Filter, UNKNOWN_END},
     json::Json as Value,
     time::Timestamp,
 };

@@ -14,9 +14,8 @@ use axum::{
 use serde::Deserialize;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    catalog::Name,
-    certificate::{Certificate, CertificateId, Conflict, Filter, Status},
-    ids::DeviceId,
+    certificates::{Certificate, CertificateId, Conflict, Filter, Status},
+    ids::{DeviceId, Name},
     json::{Json as Value, Members},
 };
 use umbel_services::{
@@ -75,7 +74,7 @@ pub(super) struct CertificatePath {
 impl CertificatePath {
     pub(super) fn id(&self) -> Result<CertificateId, Problem> {
         let id = self.id.parse();
-        id.map_err(|why: umbel_core::certificate::CertificateIdError| {
+        id.map_err(|why: umbel_core::certificates::CertificateIdError| {
             Problem::invalid("path:id", "malformed", why.to_string())
         })
     }
@@ -211,7 +210,7 @@ pub(super) async fn register(
     let status = match &wanted.status {
         Some(word) => word
             .parse()
-            .map_err(|why: umbel_core::certificate::StatusError| {
+            .map_err(|why: umbel_core::certificates::StatusError| {
                 Problem::invalid("#/status", "unknown", why.to_string())
             })?,
         None => Status::Active,
@@ -456,7 +455,7 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
     Ok(Filter {
         statuses: statuses.collect::<Result<_, _>>()?,
         device: device.map_err(|why| malformed("device", &why))?,
-        issuer: issuer.map_err(|why: umbel_core::certificate::CertificateIdError| {
+        issuer: issuer.map_err(|why: umbel_core::certificates::CertificateIdError| {
             malformed("issuer", &why)
         })?,
         ends_from: time("ends_from", query.ends_from.as_deref())?,

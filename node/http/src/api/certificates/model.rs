@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{certificate, ids::ClientId};
+use umbel_core::{certificates, ids::ClientId};
 use umbel_services::{certificates::Changed, time::Moment};
 use utoipa::ToSchema;
 
@@ -55,8 +55,8 @@ pub(crate) struct Certificate {
     pub pem: Option<String>,
 }
 
-impl From<certificate::Certificate> for Certificate {
-    fn from(known: certificate::Certificate) -> Self {
+impl From<certificates::Certificate> for Certificate {
+    fn from(known: certificates::Certificate) -> Self {
         let text = |text: String| (!text.is_empty()).then_some(text);
         // Of one that nobody has shown only its name is known.
         let is_seen = !known.serial.is_empty();

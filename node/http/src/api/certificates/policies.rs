@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use umbel_core::{access::Grant, catalog::Name};
+use umbel_core::{escalation::Grant, ids::Name};
 use umbel_services::{
     access::{Grantor, Principal, Scope},
     certificates::policies::{self, Changed},

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use umbel_actors::{GroupScan, Refused};
-use umbel_core::controller::{Table, csv_header, csv_line};
+use umbel_core::controllers::{Table, csv_header, csv_line};
 
 use super::{MetadataRow, Tables, table};
 use crate::{

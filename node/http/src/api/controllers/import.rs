@@ -12,7 +12,7 @@ use futures_util::stream;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde::Serialize;
 use tokio::{sync::Semaphore, task::spawn_blocking};
-use umbel_core::controller::{Counts, Import};
+use umbel_core::controllers::{Counts, Import};
 use utoipa::ToSchema;
 
 use super::{MetadataRow, Tables, invalid, table};

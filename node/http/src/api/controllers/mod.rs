@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use umbel_actors::ControllerStore;
 use umbel_core::{
     access::{Area, Reach, Verb},
-    controller::{Fault, Row, Table},
+    controllers::{Fault, Row, Table},
 };
 use umbel_services::access::Scope;
 use utoipa::ToSchema;

@@ -3,7 +3,7 @@
 use axum::{Extension, Json, http::StatusCode, response::Response};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    controller::{Id, Import, Row, Table},
+    controllers::{Id, Import, Row, Table},
     json::Members,
 };
 use utoipa::ToSchema;

@@ -4,7 +4,7 @@ use axum::{Json, extract::State};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use umbel_core::{
-    controller::{Datapoint, Group, Mac, Missing, Row, Snapshot, Table, sensor_device},
+    controllers::{Datapoint, Group, Mac, Missing, Row, Snapshot, Table, sensor_device},
     ids::DeviceId,
 };
 use umbel_services::{access::Scope, time::Moment};

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     device::{Heartbeat, Speaker},
     json::Json as Value,
-    stream::repair_payload,
+    streams::repair_payload,
 };
 use umbel_services::{access::Proof, time::Moment};
 use utoipa::ToSchema;

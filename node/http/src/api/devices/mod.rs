@@ -25,6 +25,7 @@ use umbel_core::{
     access::{Area, Verb},
     device::{Attributes, ENROLMENT},
     ids::DeviceId,
+    json::escape_token,
     json::{Json as Value, Members},
 };
 use umbel_services::{
@@ -381,10 +382,10 @@ pub(super) fn described(patch: &Members) -> Result<(), Problem> {
     let only =
         |name: &Arc<str>, value: &Value| Members::from_iter([(Arc::clone(name), value.clone())]);
     for (name, value) in patch.iter() {
-        let pointer = format!("#/{}", body::escaped(name));
+        let pointer = format!("#/{}", escape_token(name));
         if let Value::Object(entries) = value {
             for (entry, value) in entries.iter() {
-                let pointer = format!("{pointer}/{}", body::escaped(entry));
+                let pointer = format!("{pointer}/{}", escape_token(entry));
                 let one = Value::Object(only(entry, value));
                 judge(pointer, only(name, &one))?;
             }

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_actors::{ConfigurationProgress, DeviceView, LastWords};
 use umbel_core::{
-    catalog::Name,
-    configuration::Version,
+    configurations::Version,
     device::{
         self, ATTRIBUTE_BYTES_MAX, Attributes, ENTRIES_MAX, FACT_BYTES_MAX, GROUPS_MAX, Location,
         NAME_BYTES_MAX, TAG_BYTES_MAX,
     },
+    ids::Name,
 };
 use umbel_services::{clients::Session, devices::State, time::Moment};
 use utoipa::{

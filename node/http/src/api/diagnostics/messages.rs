@@ -25,7 +25,7 @@ use umbel_core::{
     json::Json as Value,
     message::{Message, Qos},
     policy::{self, Action, Policy, client_may_publish},
-    stream::Author,
+    streams::Author,
     topic::{Filter, Limits, device_scope},
 };
 use umbel_mqtt::broker::{

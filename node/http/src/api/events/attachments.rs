@@ -9,8 +9,8 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    event::{EventId, Part},
-    ids::DeviceId,
+    events::Part,
+    ids::{DeviceId, EventId},
 };
 use umbel_services::events::is_new;
 use utoipa::ToSchema;

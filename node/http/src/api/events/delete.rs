@@ -8,7 +8,8 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     access::{Area, Reach, Verb},
-    event::{Filter, PersonId},
+    events::Filter,
+    ids::PersonId,
 };
 use umbel_services::{
     access::Scope,

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use umbel_core::event::Attachment;
+use umbel_core::events::Attachment;
 use umbel_media::MediaError;
 use umbel_services::events::EventService;
 

@@ -6,7 +6,7 @@ use base64::{
 };
 use bytes::Bytes;
 use serde_json::Value;
-use umbel_core::{event::Confidence, time::Timestamp};
+use umbel_core::{events::Confidence, time::Timestamp};
 
 use crate::api::history::time_range;
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use axum::{Json, extract::State, response::Response};
 use serde::Serialize;
 use umbel_core::{
-    event::{Event, Filter},
+    events::{Event, Filter},
     ids::IdError,
     time::Timestamp,
 };

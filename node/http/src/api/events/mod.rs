@@ -11,8 +11,8 @@ mod post;
 
 use serde::Deserialize;
 use umbel_core::{
-    event::{Event, EventId},
-    ids::DeviceId,
+    events::Event,
+    ids::{DeviceId, EventId},
 };
 use umbel_services::events::EventService;
 

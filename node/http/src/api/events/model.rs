@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use serde_json::{Map, Value};
-use umbel_core::event::{Confidence, Event};
+use umbel_core::events::{Confidence, Event};
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 

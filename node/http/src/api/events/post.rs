@@ -9,7 +9,10 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use umbel_core::event::{Data, EventId, Part, PersonId};
+use umbel_core::{
+    events::{Data, Part},
+    ids::{EventId, PersonId},
+};
 use umbel_services::{
     access::Principal,
     events::{Incoming, Inline},

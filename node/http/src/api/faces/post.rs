@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Serialize;
-use umbel_core::{access::Area, event::EventId};
+use umbel_core::{access::Area, ids::EventId};
 use utoipa::ToSchema;
 
 use super::{

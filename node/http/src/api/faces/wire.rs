@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use umbel_core::{
-    event::{Data, EventId, Part, PersonId},
-    ids::DeviceId,
+    events::{Data, Part},
+    ids::{DeviceId, EventId, PersonId},
 };
 use umbel_services::events::{Incoming, Inline};
 

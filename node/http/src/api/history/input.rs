@@ -1,7 +1,7 @@
 //! Times, steps and metrics in a query.
 
 use umbel_core::{
-    stream::{METRIC_BYTES_MAX, is_metric_name},
+    streams::{METRIC_BYTES_MAX, is_metric_name},
     time::Timestamp,
     zone::Zone,
 };

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_actors::lists::Entry;
-use umbel_core::list_sync::{Content, ENTRY_BYTES_MAX, FACES};
+use umbel_core::lists::{Content, ENTRY_BYTES_MAX, FACES};
 use utoipa::ToSchema;
 
 use super::checked_id;

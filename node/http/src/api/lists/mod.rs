@@ -11,7 +11,7 @@ use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::Lists;
 use umbel_core::{
     access::Verb,
-    list_sync::{FACES, ListId, check_id, check_name},
+    lists::{FACES, ListId, check_id, check_name},
 };
 use umbel_services::access::Scope;
 

@@ -8,7 +8,7 @@ use axum::{
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
-use umbel_core::list_sync::ListId;
+use umbel_core::lists::ListId;
 use umbel_services::access::Scope;
 use utoipa::ToSchema;
 

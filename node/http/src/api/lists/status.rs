@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use umbel_actors::{DeviceView, Filter, Lists};
 use umbel_core::{
     ids::{DeviceId, ShadowName},
-    list_sync::{Delivery, ListId, Source, Status},
+    lists::{Delivery, ListId, Source, Status},
     shadow::{Origin, Reply, Request, ShadowKind, Verb},
 };
 use utoipa::ToSchema;

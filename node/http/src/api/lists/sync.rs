@@ -15,7 +15,7 @@ use umbel_actors::{DeviceView, Lists};
 use umbel_core::{
     access::{Area, Reach, Verb},
     ids::DeviceId,
-    list_sync::{FACES, ListId, Source, is_for},
+    lists::{FACES, ListId, Source, is_for},
 };
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    catalog::Name,
-    controller::SensorTopic,
-    ids::ClientId,
+    controllers::SensorTopic,
+    ids::{ClientId, Name},
     message::{Message, Qos},
-    profile::{CommandRule, Profile, Trial},
-    stream::F2_SENSORS,
+    profiles::{CommandRule, Profile, Trial},
+    streams::F2_SENSORS,
 };
 use umbel_services::access::Principal;
 use utoipa::ToSchema;

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{Kind as Resource, Name, Template},
-    certificate::CertificateId,
-    provisioning::{Described, Said},
+    catalog::Kind as Resource,
+    certificates::CertificateId,
+    ids::Name,
+    provisioning::{Described, Said, TemplateSpec as Template},
 };
 use umbel_pki::{certificate_id, template_parameters};
 use umbel_services::{

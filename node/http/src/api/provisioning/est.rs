@@ -13,8 +13,7 @@ use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use umbel_core::{
     access::{Area, Reach, Verb},
-    catalog::Name,
-    ids::DeviceId,
+    ids::{DeviceId, Name},
     provisioning::Said,
 };
 use umbel_pki::{SigningRequest, certificates_only};

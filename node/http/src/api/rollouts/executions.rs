@@ -14,12 +14,11 @@ use serde::Deserialize;
 use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::Reach,
-    catalog::Name,
-    execution::{
+    ids::{DeviceId, Name},
+    json::Json as Value,
+    rollouts::execution::{
         COMMAND_RETENTION, Code, Command, Delivery, Invocation, Rejection, Request, Source, Status,
     },
-    ids::DeviceId,
-    json::Json as Value,
     time::{Timestamp, parse_span},
 };
 use umbel_services::access::Principal;

@@ -5,9 +5,9 @@ use futures_util::future::try_join_all;
 use umbel_actors::{Filter, rollouts::Of};
 use umbel_core::{
     access::{self, Area, Reach},
-    catalog::{Change, Conditions, Kind, Name, Verb},
-    ids::ClientId,
-    rollout::{Cancel, Order, Rollout, Steer},
+    catalog::{Change, Conditions, Kind, Verb},
+    ids::{ClientId, Name},
+    rollouts::{Cancel, Order, Rollout, Steer},
 };
 use umbel_services::access::{Principal, Scope, visibility::is_visible};
 
@@ -186,7 +186,7 @@ async fn steer(
         if rollout.status.state.is_live() {
             skip::absent(context, &rollout).await?;
         }
-        if rollout.status.state == umbel_core::rollout::State::Running {
+        if rollout.status.state == umbel_core::rollouts::State::Running {
             return Ok(Json(RolloutStatus::new(
                 &rollout,
                 None,

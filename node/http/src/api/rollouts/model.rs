@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    execution::{self, Status},
-    rollout::{Observed, Outcome, Rollout, Step, next_step},
+    rollouts::{
+        Observed, Outcome, Rollout, Step,
+        execution::{self, Status},
+        next_step,
+    },
     time::Timestamp,
 };
 use umbel_services::time::Moment;

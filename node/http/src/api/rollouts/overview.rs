@@ -8,7 +8,7 @@ use serde::Serialize;
 use umbel_core::{
     access::Reach,
     catalog::Kind,
-    rollout::{Rollout, Rollouts},
+    rollouts::{Rollout, Rollouts},
 };
 use umbel_services::access::{Principal, Scope, visibility};
 use utoipa::ToSchema;

@@ -2,9 +2,9 @@
 
 use futures_util::future::try_join_all;
 use umbel_actors::rollouts::{Listing, Of};
-use umbel_core::{
+use umbel_core::rollouts::{
+    Rollout,
     execution::{ABSENT, Request, Status},
-    rollout::Rollout,
 };
 
 use super::{super::Context, AT_ONCE};

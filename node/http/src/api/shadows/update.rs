@@ -1,8 +1,9 @@
 //! Builds and validates the state of a shadow update.
 
-use umbel_core::json::{Json as Value, Members};
-
-use crate::api::body;
+use umbel_core::{
+    json::escape_token,
+    json::{Json as Value, Members},
+};
 
 /// The sections of an update that turns `current` into `wanted`.
 pub(super) fn replacement(current: Option<&Members>, wanted: &Members) -> Members {
@@ -28,7 +29,7 @@ pub(super) fn replacement(current: Option<&Members>, wanted: &Members) -> Member
 pub(super) fn misplaced(state: &Members) -> Option<String> {
     fn null_in_array(value: &Value, pointer: &str, is_inside: bool) -> Option<String> {
         let below = |part: &str, value, is_inside| {
-            let pointer = format!("{pointer}/{}", body::escaped(part));
+            let pointer = format!("{pointer}/{}", escape_token(part));
             null_in_array(value, &pointer, is_inside)
         };
         match value {
@@ -44,7 +45,7 @@ pub(super) fn misplaced(state: &Members) -> Option<String> {
     }
 
     state.iter().find_map(|(name, section)| {
-        let pointer = format!("#/{}", body::escaped(name));
+        let pointer = format!("#/{}", escape_token(name));
         let is_section = matches!(name.as_ref(), "desired" | "reported")
             && matches!(section, Value::Object(_) | Value::Null);
         if is_section {

@@ -5,8 +5,9 @@ pub(super) mod model;
 use axum::{Extension, Json, extract::State};
 use umbel_core::{
     access::{Area, Reach, Verb},
-    catalog::{Kind, Name},
-    sink::{self, Status},
+    catalog::Kind,
+    ids::Name,
+    sinks::{self, Status},
 };
 use umbel_services::{
     access::{Principal, Scope},
@@ -46,7 +47,7 @@ pub(super) async fn add_status(
         let status = Name::parse(&resource.name).ok();
         let status = status.and_then(|name| found.remove(&name));
         let status = status.unwrap_or_else(|| Status {
-            state: sink::State::Starting,
+            state: sinks::State::Starting,
             ..Status::default()
         });
         resource.status = Some(SinkStatus::new(status, &missing));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
     ids::NodeId,
-    sink::{self, State},
+    sinks::{self, State},
 };
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
@@ -196,7 +196,7 @@ struct SinkError {
 }
 
 impl SinkStatus {
-    pub(crate) fn new(status: sink::Status, missing: &[NodeId]) -> Self {
+    pub(crate) fn new(status: sinks::Status, missing: &[NodeId]) -> Self {
         Self {
             state: match status.state {
                 State::Ok => SinkState::Ok,
@@ -247,8 +247,8 @@ pub(crate) struct DeadLetter {
     payload: String,
 }
 
-impl From<sink::DeadLetter> for DeadLetter {
-    fn from(letter: sink::DeadLetter) -> Self {
+impl From<sinks::DeadLetter> for DeadLetter {
+    fn from(letter: sinks::DeadLetter) -> Self {
         Self {
             id: letter.id,
             node: letter.node.0,

@@ -7,7 +7,7 @@ use umbel_core::{
     access::{Area, Verb},
     catalog,
     ids::DeviceId,
-    site_sync::{Conflict, Item, Side},
+    sites::{Conflict, Item, Side},
 };
 use umbel_services::{
     access::{Principal, Scope},

@@ -13,7 +13,7 @@ use serde_json::Value;
 use umbel_core::{
     access::Verb,
     json,
-    site_sync::{Pace, Role},
+    sites::{Pace, Role},
     time::Timestamp,
 };
 use umbel_services::{

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use umbel_actors::{Filter, Refused};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{Kind, Name},
+    catalog::Kind,
     device::Presence,
+    ids::Name,
 };
 use umbel_services::access::Scope;
 use utoipa::ToSchema;

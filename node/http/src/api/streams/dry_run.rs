@@ -9,11 +9,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Name,
-    controller::{self, SensorTopic},
-    ids::ClientId,
+    controllers::SensorTopic,
+    ids::{ClientId, Name},
     message::{Message, Qos},
-    stream::{Author, DecodeError, Decoded, F2_SENSORS, Report, Stream},
+    streams::{Author, DecodeError, Decoded, F2_SENSORS, Report, Stream},
     time::Timestamp,
     topic::device_scope,
 };
@@ -222,7 +221,7 @@ pub(crate) async fn decode_frame(
     };
     let store = controllers::store(context)?;
     let frame = store.look(|snapshot| {
-        controller::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
+        umbel_core::controllers::decode(snapshot, stream, topic, message).map_err(|key| vec![key])
     });
     Ok(Ok(frame.await?.decoded))
 }

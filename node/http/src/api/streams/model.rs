@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use umbel_core::stream::Latest;
+use umbel_core::streams::Latest;
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 

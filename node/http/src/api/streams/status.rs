@@ -5,7 +5,7 @@ use axum::{Extension, Json, extract::State};
 use serde::Serialize;
 use umbel_core::{
     access::{Area, Reach, Verb},
-    stream::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
+    streams::{F2_SENSORS, Failure, HEARTBEATS, TELEMETRY},
 };
 use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;

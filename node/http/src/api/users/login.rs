@@ -8,7 +8,10 @@ use axum::{
 };
 use bytes::Bytes;
 use serde::Deserialize;
-use umbel_core::catalog::{Conditions, Kind as Resource, Name};
+use umbel_core::{
+    catalog::{Conditions, Kind as Resource},
+    ids::Name,
+};
 use umbel_services::{
     access::{Principal, Proof},
     users::{Denied, Login, NewSession, PasswordChange, Secret},

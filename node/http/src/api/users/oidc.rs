@@ -7,8 +7,10 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use umbel_core::{
-    catalog::{Kind as Resource, Name, User},
+    catalog::Kind as Resource,
+    ids::Name,
     json::{Json as Value, Members},
+    users::User,
 };
 use umbel_services::{
     access::Principal,

@@ -2,7 +2,7 @@
 
 use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::Deserialize;
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 use umbel_services::{
     access::{Principal, Proof},
     users::SessionView,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_core::catalog::{Name, Verb as Becomes};
+use umbel_core::{catalog::Verb as Becomes, ids::Name};
 use umbel_pki::{Bearer, certificate_id, check_authority, has_signed, subject};
 use umbel_services::{access::Scope, json::both};
 

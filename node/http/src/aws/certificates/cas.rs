@@ -14,8 +14,10 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    catalog::{Authority, Name, Newcomers, Recipe, Resource, Verb as Becomes},
-    certificate::{CertificateId, Filter, Status},
+    catalog::{Resource, Verb as Becomes},
+    certificates::{CertificateId, Filter, Status},
+    ids::Name,
+    provisioning::{Authority, Newcomers, Recipe},
     time::Timestamp,
 };
 use umbel_pki::{Period, certificate_id};
@@ -354,7 +356,7 @@ pub(crate) fn name_of(call: &Call, id: &str) -> Result<Name, AwsError> {
 
 fn id_of(id: &str) -> Result<CertificateId, AwsError> {
     let read = id.parse();
-    read.map_err(|why: umbel_core::certificate::CertificateIdError| {
+    read.map_err(|why: umbel_core::certificates::CertificateIdError| {
         AwsError::invalid(why.to_string())
     })
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
-    certificate::{ByAge, Certificate, CertificateId, Conflict, Filter, Status},
+    certificates::{ByAge, Certificate, CertificateId, Conflict, Filter, Status},
     json::{Json, Members},
     time::Timestamp,
 };
@@ -313,7 +313,7 @@ pub(super) async fn known(call: &Call, scope: &Scope, id: &str) -> Result<Certif
     let unknown = || AwsError::not_found(format!("The certificate given ID {id} was not found."));
     let id: CertificateId =
         id.parse()
-            .map_err(|why: umbel_core::certificate::CertificateIdError| {
+            .map_err(|why: umbel_core::certificates::CertificateIdError| {
                 AwsError::invalid(why.to_string())
             })?;
     let found = call.services.certificates.get(id).await.map_err(refused)?;

@@ -10,7 +10,7 @@ use axum::{
 use serde_json::{Value, json};
 use umbel_core::{
     access::{Area, Verb},
-    certificate::{Certificate, Filter},
+    certificates::{Certificate, Filter},
     ids::DeviceId,
 };
 use umbel_services::access::Scope;

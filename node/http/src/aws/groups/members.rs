@@ -9,7 +9,9 @@ use serde_json::json;
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{Group, Kind, Name},
+    catalog::Kind,
+    groups::Group,
+    ids::Name,
     query::{Query, QueryError},
 };
 use umbel_services::access::Scope;

@@ -11,7 +11,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
     access,
-    catalog::{Group, Name, Resource, Verb},
+    catalog::{Resource, Verb},
+    groups::Group,
+    ids::Name,
     query::Query,
 };
 use umbel_services::json::{both, member, said};

@@ -9,7 +9,9 @@ use axum::{
 use serde_json::json;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::{self, Group, Name, Rejected},
+    catalog::{self, Rejected},
+    groups::Group,
+    ids::Name,
 };
 use umbel_services::catalog::Refused;
 

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use umbel_core::{
-    catalog::{self, Conditions, Name, Rejected, Version, Versions},
+    catalog::{self, Conditions, Rejected},
+    ids::Name,
     json::{self, Json},
+    policy::{Version, Versions},
 };
 use umbel_services::{catalog::Refused, certificates::policies};
 

@@ -10,8 +10,9 @@ use serde::Deserialize;
 use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
-    access::{Area, Grant, Verb},
-    certificate::{Certificate, CertificateId, Conflict, Filter},
+    access::{Area, Verb},
+    certificates::{Certificate, CertificateId, Conflict, Filter},
+    escalation::Grant,
     time::Timestamp,
 };
 use umbel_services::certificates::{

@@ -7,7 +7,12 @@ use axum::{
 };
 use bytes::Bytes;
 use serde_json::json;
-use umbel_core::catalog::{self, Name, Rejected, Revise, VERSIONS_MAX, members};
+use umbel_core::{
+    catalog::{self, Rejected},
+    ids::Name,
+    json::members,
+    policy::{Revise, VERSIONS_MAX},
+};
 use umbel_services::catalog::Refused;
 
 use super::{Wanted, document, found, name};

@@ -2,7 +2,7 @@
 
 use axum::{Extension, response::Response};
 use serde_json::json;
-use umbel_core::{access::Grant, catalog::Template};
+use umbel_core::{escalation::Grant, provisioning::TemplateSpec as Template};
 use umbel_services::access::Scope;
 
 use super::{found, named, unsigned};

@@ -16,8 +16,10 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    catalog::{self, Name, Rejected, Resource, Template, TemplateVersions, VersionError},
-    json::{Json, Members, write_value},
+    catalog::{self, Rejected, Resource},
+    ids::Name,
+    json::{self, Json, Members, write_value},
+    provisioning::{TemplateSpec as Template, TemplateVersions, VersionError},
 };
 use umbel_services::{catalog::Refused, certificates::Unsigned, json::both};
 
@@ -223,7 +225,7 @@ fn found(call: &Call, name: &Name) -> Result<Arc<Resource>, AwsError> {
 }
 
 fn read(resource: &Resource) -> Result<(Members, TemplateVersions), AwsError> {
-    let spec = catalog::members(&resource.spec).ok();
+    let spec = json::members(&resource.spec).ok();
     let both = spec.zip(TemplateVersions::of(resource));
     both.ok_or_else(|| AwsError::new(Exception::InternalFailure, "the template cannot be read"))
 }

@@ -10,9 +10,11 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    access::{Area, Grant, Verb},
-    catalog::{Name, Rejected},
-    certificate::{Certificate, CertificateId, Status},
+    access::{Area, Verb},
+    catalog::Rejected,
+    certificates::{Certificate, CertificateId, Status},
+    escalation::Grant,
+    ids::Name,
     policy::{Holder, OF_DEVICES},
     provisioning::{self, Described, Rights, Source, Template},
 };

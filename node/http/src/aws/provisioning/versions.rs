@@ -8,7 +8,11 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_core::catalog::{Name, Resource, TemplateVersion, TemplateVersions};
+use umbel_core::{
+    catalog::Resource,
+    ids::Name,
+    provisioning::{TemplateVersion, TemplateVersions},
+};
 use umbel_services::json::both;
 
 use super::{TEMPLATES, edit, found, named, read, refused};

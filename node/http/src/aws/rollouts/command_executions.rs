@@ -14,10 +14,11 @@ use serde_json::{Value, json};
 use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Name,
-    execution::{COMMAND_RETENTION, Delivery, Execution, Invocation, Request, Source, Status},
-    ids::{ClientId, DeviceId},
+    ids::{ClientId, DeviceId, Name},
     json::Json,
+    rollouts::execution::{
+        COMMAND_RETENTION, Delivery, Execution, Invocation, Request, Source, Status,
+    },
     time::Timestamp,
 };
 use umbel_services::{devices::arn, json::both};

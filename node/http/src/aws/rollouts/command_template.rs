@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
-    catalog::{Name, Resource},
-    execution::Command,
+    catalog::Resource,
+    ids::Name,
     json::{self, JsonLimits},
     payload,
+    rollouts::execution::Command,
     topic::aws::Format,
 };
 

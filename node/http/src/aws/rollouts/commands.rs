@@ -8,8 +8,9 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_core::{
-    catalog::{Name, Resource, Verb},
-    execution::Command,
+    catalog::{Resource, Verb},
+    ids::Name,
+    rollouts::execution::Command,
 };
 use umbel_services::json::both;
 

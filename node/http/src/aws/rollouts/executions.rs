@@ -3,8 +3,8 @@
 use umbel_actors::rollouts::{Listing, Of};
 use umbel_core::{
     access::{Area, Reach, Verb},
-    execution::{Execution, Request, Status},
     ids::{ClientId, DeviceId},
+    rollouts::execution::{Execution, Request, Status},
 };
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use umbel_core::rollout::{self, Definition, Failure};
+use umbel_core::rollouts::{self, Definition, Failure};
 
 use crate::aws::{error::AwsError, wire::one_of};
 
@@ -122,7 +122,7 @@ impl<T> Criteria<T> {
 }
 
 impl Rate {
-    fn of(rate: &rollout::Rate) -> Self {
+    fn of(rate: &rollouts::Rate) -> Self {
         Self {
             maximum_per_minute: Some(rate.per_minute),
             exponential_rate: rate.growth.as_ref().map(|growth| Growth {
@@ -151,7 +151,7 @@ impl Rate {
 }
 
 impl Abort {
-    fn of(rule: &rollout::AbortRule) -> Self {
+    fn of(rule: &rollouts::AbortRule) -> Self {
         Self {
             failure_type: match rule.failure {
                 Failure::Any => "ALL".into(),
@@ -180,7 +180,7 @@ impl Abort {
 }
 
 impl Retry {
-    fn of(retries: rollout::Retries) -> Vec<Self> {
+    fn of(retries: rollouts::Retries) -> Vec<Self> {
         let each = if retries.total < retries.failed + retries.timed_out {
             vec![("ALL", retries.total)]
         } else {

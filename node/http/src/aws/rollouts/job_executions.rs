@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 use umbel_actors::rollouts::Of;
 use umbel_core::{
     access::Verb::{Read, Write},
-    catalog::Name,
-    execution::{Execution, Request, Source, Status, Task, jobs::details},
-    ids::ClientId,
+    ids::{ClientId, Name},
+    rollouts::{
+        execution::{Execution, Request, Source, Status, Task},
+        jobs::details,
+    },
     time::Timestamp,
 };
 use umbel_services::json::both;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use umbel_core::{
-    rollout::{self, Cancel, DAYS, Schedule},
+    rollouts::{self, Cancel, DAYS, Schedule},
     time::Timestamp,
 };
 
@@ -81,7 +81,7 @@ impl Scheduling {
 }
 
 impl Window {
-    fn of(window: &rollout::Window) -> Self {
+    fn of(window: &rollouts::Window) -> Self {
         let days = (0..)
             .zip(DAYS)
             .filter(|(number, _)| window.days.contains(number));

@@ -11,8 +11,9 @@ use umbel_core::{
         Area,
         Verb::{Read, Write},
     },
-    catalog::{Name, Resource, Verb},
-    rollout::{Cancel, Order, Rollout, State, Steer},
+    catalog::{Resource, Verb},
+    ids::Name,
+    rollouts::{Cancel, Order, Rollout, State, Steer},
     time::Timestamp,
 };
 use umbel_services::{

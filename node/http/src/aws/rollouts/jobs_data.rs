@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tower::ServiceExt as _;
 use umbel_core::{
-    execution::jobs::{self, Form, NEXT, Operation},
     ids::DeviceId,
     policy::Action,
+    rollouts::jobs::{self, Form, NEXT, Operation},
 };
 use umbel_services::{Services, access::Caller};
 

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use umbel_core::{
     access::{Area, Verb},
     catalog,
-    ids::DeviceId,
+    ids::{self, DeviceId},
 };
 use umbel_services::json::said;
 
@@ -92,7 +92,7 @@ impl Tagged {
 }
 
 /// The name in the catalog of the resource that an ARN ends with.
-fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<catalog::Name, AwsError> {
+fn stored_name(call: &Call, sort: Sort, text: &str) -> Result<ids::Name, AwsError> {
     if sort.kind == AUTHORITIES.kind {
         return cas::name_of(call, text);
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use umbel_actors::{KvStore, Refused};
-use umbel_core::catalog::Name;
+use umbel_core::ids::Name;
 
 use super::{Tag, entries};
 use crate::aws::{call::Call, catalog::Sort, error::AwsError};

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     access::{Rights, Selector},
-    catalog::{Fault, Name},
+    catalog::Fault,
+    ids::Name,
     time::Timestamp,
 };
 use umbel_http::{

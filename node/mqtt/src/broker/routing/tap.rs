@@ -5,7 +5,7 @@ use std::sync::Arc;
 use umbel_actors::{Committed, Refused, Tapped};
 use umbel_core::{
     message::{Message, Qos},
-    stream::Author,
+    streams::Author,
 };
 
 use super::Routing;

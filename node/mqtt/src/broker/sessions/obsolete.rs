@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
-use umbel_core::execution::Obsolete;
+use umbel_core::rollouts::execution::Obsolete;
 
 use super::Sessions;
 use crate::broker::{

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use umbel_actors::ports::Outbox;
 use umbel_core::{
-    execution::{Obsolete, ObsoleteKind},
     ids::ClientId,
     message::{Message, Qos},
+    rollouts::execution::{Obsolete, ObsoleteKind},
     time::Timestamp,
 };
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_cluster::wire;
 use umbel_core::{
-    certificate::CertificateId,
+    certificates::CertificateId,
     ids::{ClientId, NodeId, SessionEpoch, ShardId, Term},
     message::{Message, Qos},
     time::Timestamp,
@@ -265,7 +265,7 @@ fn what_is_said_about_traces_and_slow_consumers_keeps_its_bytes() {
 
 #[test]
 fn what_is_said_of_sinks_keeps_its_bytes() {
-    use umbel_core::sink::{DeadLetter, LastError, State, Status};
+    use umbel_core::sinks::{DeadLetter, LastError, State, Status};
     let sink = || "s".parse().expect("a name");
     let limit = 2;
     for (ask, golden) in [
@@ -450,7 +450,7 @@ fn what_histories_answer_keeps_its_bytes() {
 
 #[test]
 fn questions_about_media_keep_their_bytes() {
-    use umbel_core::event::{FileId, MediaFile, Place};
+    use umbel_core::events::{FileId, MediaFile, Place};
 
     let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
     let place = Place::Node(NodeId(3));

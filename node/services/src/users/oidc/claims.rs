@@ -1,7 +1,7 @@
 //! From what a provider says of somebody to who they are here.
 
 use serde_json::{Map, Value};
-use umbel_core::catalog::{Name, User};
+use umbel_core::{ids::Name, users::User};
 
 use super::client::Failure;
 use crate::users::{gatekeeper::Denied, settings::OidcSettings};

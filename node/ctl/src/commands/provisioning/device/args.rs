@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use umbel_core::certificate::KeyKind;
+use umbel_core::certificates::KeyKind;
 
 /// `umbel device`
 #[derive(Debug, Args)]

@@ -12,7 +12,7 @@ use std::{
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{Bearer, DeviceKey, Period, load_certificates};
 
 use super::error::Trouble;

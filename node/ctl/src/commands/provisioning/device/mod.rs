@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Map, Value, json, value::RawValue};
 use tokio::time::sleep;
-use umbel_core::{certificate::KeyKind, ids::DeviceId};
+use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, Period, PkiError, load_certificates, load_key, pem, shown};
 
 pub use self::args::{ProvisionArgs, ProvisionCommand, RegisterArgs, RenewArgs};
